@@ -10,6 +10,7 @@ from jmsclient import Worker
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker import StopReport
+from jmsclient.worker.worker import current_run
 from tests.scenarios.simulation.application import TRIGGER, Application
 from tests.scenarios.simulation.broker import SimulatedBroker
 from tests.scenarios.simulation.history import SimulatedHistory
@@ -53,6 +54,11 @@ class Host:
     @property
     def trigger(self) -> RunningTrigger | None:
         return self._worker and self._worker.triggers.get(TRIGGER)
+
+    @property
+    def has_given_up_reconnecting(self) -> bool:
+        """Whether the worker has used up its reconnect attempts, which ends `Worker.run` and so its process."""
+        return not self.pending_commands and current_run(self._worker).connection_error is not None
 
     @property
     def busy(self) -> bool:

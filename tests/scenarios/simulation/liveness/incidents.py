@@ -9,11 +9,13 @@ from tests.scenarios.simulation.host import Host
 from tests.scenarios.simulation.liveness.carrier import CLIENT_TIMEOUT
 from tests.scenarios.simulation.liveness.plan import Disruption, Incident
 from tests.scenarios.simulation.liveness.site import Site
+from tests.scenarios.simulation.scheduler import Process
 
 GRACE = 30.0
 MAX_NOTICE_DELAY = 20.0
 """The most seconds that one end of a broken connection takes to notice that."""
-MAX_STUTTER = 0.4
+MAX_STUTTER, MAX_STALL = 0.4, 4.0
+SUPERVISOR_INTERVAL = 10.0
 
 
 def play_incident(site: Site, incident: Incident) -> None:
@@ -37,6 +39,15 @@ def play_incident(site: Site, incident: Incident) -> None:
     site.world.log("INCIDENT ends")
 
 
+def supervise(site: Site) -> None:
+    """Replace each process that has ended by itself, as a platform does. Never returns."""
+    while True:
+        site.world.scheduler.sleep(SUPERVISOR_INTERVAL)
+        for host in site.hosts:
+            if host.has_given_up_reconnecting:
+                host.command(partial(host.restart, GRACE))
+
+
 def slow_down(site: Site, host: Host, seconds: float) -> None:
     """Starve the host of processor time, so that it runs only for moments."""
     world = site.world
@@ -49,6 +60,18 @@ def slow_down(site: Site, host: Host, seconds: float) -> None:
             world.scheduler.sleep(pause + world.latency())
 
     world.after(0, stutter)
+
+
+def stall_once(site: Site, host: Host, request: str) -> None:
+    """Freeze the host's process for some seconds when it first makes this request to the broker."""
+    world = site.world
+
+    def stall(point: str, worker: Process) -> None:
+        if point == request and worker is host.process:
+            world.inject_fault = lambda point, worker: None
+            worker.frozen_until = world.scheduler.now + world.random.uniform(0, MAX_STALL)
+
+    world.inject_fault = stall
 
 
 def _begin_outage(site: Site, incident: Incident) -> None:

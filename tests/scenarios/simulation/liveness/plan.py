@@ -37,11 +37,16 @@ serial and has one customer. `load` is the busy customer's share of its capacity
 `long_share` of their orders have many steps. `patience` and `max_backlog` limit the traffic while it is thinned out.
 """
 
-OUTAGES = ("none", "one_error", "one_error", "errors", "hangs", "refusals", "flaky", "no_history", "no_broker", "slow_host")
+OUTAGES = (
+    *("one_error", "one_error", "errors", "hangs", "refusals", "flaky"),
+    *("no_history", "no_history", "no_broker", "slow_host", "none"),
+)
 DURATIONS = ((2.0, 30.0), (30.0, 300.0), (300.0, HOUR), (2 * HOUR, 4 * HOUR))
 BRIEF_OUTAGES = {"none": 60.0, "slow_host": 120.0}
 """The longest durations of the outages that would only cost processor time if they lasted longer."""
-DISRUPTIONS = ("restart", "kill", "cut", "deploy")
+DISRUPTIONS = ("restart", "deploy", "kill", "cut", "cut")
+START_STALLS = (None, "open session", "count consumers", "open receiver")
+"""The broker requests of a start. The first host may stall at one of them, as on a page fault or in a throttled container."""
 MIN_SPACING = 120.0
 """The seconds between the disruptions of a long series. A faster series is a crash loop, which the delivery limit is to end."""
 
@@ -80,7 +85,8 @@ class Plan(SimpleNamespace):
     def __init__(self, seed: int, fixed: Mapping[str, Any]) -> None:
         random = Random(f"plan {seed}")
         super().__init__(**{name: random.choice(choices) for name, choices in CONDITIONS.items()} | dict(fixed))
-        self.slow_starters = random.choice(("", "A", "A", "AB"))
+        self.slow_starters = random.choice(("", "", "A", "AB"))
+        self.start_stall = random.choice(START_STALLS)
         self.start_gap = random.uniform(0, random.choice((0.3, 2.0)))
         self.incidents = [_draw_incident(random, self.hosts) for _ in range(random.choice((1, 2)))]
 
@@ -92,7 +98,7 @@ class Plan(SimpleNamespace):
 def _draw_incident(random: Random, hosts: str) -> Incident:
     outage = random.choice(OUTAGES)
     seconds = min(random.uniform(*random.choice(DURATIONS)), BRIEF_OUTAGES.get(outage, 24 * HOUR))
-    count = min(random.choice((0, 1, 2, 12, 24)), max(2, int(seconds / MIN_SPACING)))
+    count = min(random.choice((0, 1, 2, 12, 16, 24)), max(2, int(seconds / MIN_SPACING)))
     kinds = random.sample(DISRUPTIONS, random.randint(1, 2))
     disruptions = tuple(
         Disruption(

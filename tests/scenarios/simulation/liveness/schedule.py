@@ -17,7 +17,7 @@ from tests.scenarios.simulation import substitutes
 from tests.scenarios.simulation.application import DEAD_LETTERS
 from tests.scenarios.simulation.liveness.alerts import GAUGE_DELAY, AlertCheck
 from tests.scenarios.simulation.liveness.book import BUSY_CUSTOMER, OrderBook
-from tests.scenarios.simulation.liveness.incidents import play_incident, slow_down
+from tests.scenarios.simulation.liveness.incidents import play_incident, slow_down, stall_once, supervise
 from tests.scenarios.simulation.liveness.plan import HOUR, Plan
 from tests.scenarios.simulation.liveness.service import SHIPPED
 from tests.scenarios.simulation.liveness.site import Site
@@ -48,10 +48,10 @@ class QuietWorld(World):
         super().__init__(seed, {"switching": plan.switching})
         self.scheduler.max_steps = MAX_STEPS
         self._latency = plan.latency
-        self._prints = prints
+        self.prints = prints
 
     def log(self, *details: object) -> None:
-        if self._prints:
+        if self.prints:
             print(f"{self.scheduler.now:10.4f} {self.scheduler.current!r:28}", *details)
 
     def latency(self) -> float:
@@ -85,6 +85,7 @@ class LivenessSchedule:
             self.world.log(traceback.format_exc())
             self._report("no_thread_raises", f"{error!r} in {self._clock.current}")
         finally:
+            self.world.prints = False  # the unwinding threads log errors
             self._clock.close()
 
     def _report(self, promise: str, details: str) -> None:
@@ -97,6 +98,7 @@ class LivenessSchedule:
         self._alerts = AlertCheck(site)
         self.world.after(0, self._alerts.run)
         self.world.after(0, lambda: watch_waits(site))
+        self.world.after(0, lambda: supervise(site))
         try:
             self._start()
             self._cost = self._measure_cost()
@@ -121,6 +123,8 @@ class LivenessSchedule:
     def _start(self) -> None:
         for name in self.plan.hosts:
             host = self._site.add_host(name)
+            if self.plan.start_stall and len(self._site.hosts) == 1:
+                stall_once(self._site, host, self.plan.start_stall)
             if name in self.plan.slow_starters:
                 slow_down(self._site, host, START_SECONDS / 2)
             self._clock.sleep(self.plan.start_gap)
