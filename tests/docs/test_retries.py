@@ -16,6 +16,7 @@ import pytest
 import jmsclient
 from jmsclient import Delivery, Done, Retry, TriggerOptions, Worker, resolved_by
 from jmsclient.testing import Jms
+from jmsclient.trigger.policies.client_errors import CONNECT_FUNCTIONS, KNOWN_ERRORS
 from tests.support.docs import ROOT, load_block
 from tests.support.waiting import wait_until
 
@@ -40,6 +41,12 @@ COLUMNS = [{"By default": {}, 'With `in_doubt="run"`': {"in_doubt": "run"}}[titl
 def error_class(name: str) -> type[Exception]:
     module = httpx2 if name.startswith("httpx2.") else builtins if hasattr(builtins, name) else jmsclient
     return getattr(module, name.removeprefix("httpx2."))
+
+
+def create_error(name: str) -> Exception:
+    if name == "httpx2.HTTPStatusError":
+        return httpx2.HTTPStatusError("failed", request=httpx2.Request("PUT", "/invoices"), response=httpx2.Response(504))
+    return error_class(name)("failed")
 
 
 def plays(row: str) -> list[tuple[str | None, bool]]:
@@ -144,7 +151,7 @@ def play(jms: Jms, call: Call, **settings: Any) -> str:
 
 
 def play_row(jms: Jms, row: str, error: str | None, is_async: bool, **settings: Any) -> str:
-    call = Call(error_class(error)("failed") if error else None)
+    call = Call(create_error(error) if error else None)
     if "`Retry(on=…)`" in row:
         settings["retry"] = Retry(settings["retry"] or 0, on=(type(call.error),))
     return play(jms, call, is_async=is_async, is_step="inside a step" in row, **settings)
@@ -167,6 +174,14 @@ def test_retried_means_dead_lettered_without_retry(
 
 
 # -- the rare cases of docs/howto/retry-exceptions.md -------------------------------------------------------------------
+
+
+def test_manual_lists_every_known_client() -> None:
+    page = (ROOT / "docs/howto/retry-exceptions.md").read_text(encoding="utf-8")
+    rows = [line for line in page.partition("### Known clients\n")[2].partition("\n#")[0].splitlines() if line.startswith("| ")]
+    listed = {word.lower() for row in rows for word in re.findall(r"\w+", row.split("|")[1])}
+    names = {entry.name for entry in KNOWN_ERRORS} | CONNECT_FUNCTIONS
+    assert {name.partition(".")[0] for name in names if "." in name} <= listed
 
 
 @pytest.mark.parametrize(

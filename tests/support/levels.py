@@ -53,6 +53,7 @@ WITH_EVERY_CASE = (
     "conformance/*",
     "docs/test_code_blocks.py::*",
     "jvm/ibm_mq/*",
+    "trigger/policies/test_client_errors.py::test_real_clients_*",
 )
 """Patterns of tests whose cases are not sampled, because each is a check of its own."""
 

@@ -92,6 +92,8 @@ class Sentence(Enum):
     RESOLVER_PAUSES = "A TransientError pauses the trigger until {resumption}.", Consequence.PAUSES
 
     RETRIED = "After {errors}, the whole handler runs again, up to {times} in about {duration}.", Consequence.RUNS_AGAIN
+    CLIENT_RETRIED = "A client's timeout, cut connection or failure to connect is retried too.", Consequence.RUNS_AGAIN
+    CLIENT_EXHAUSTED = "After the last retry of such an error, {message} {fate}."
     EXHAUSTED = "Then, or after other errors, {message} {fate}."
     EXHAUSTED_BY_ANY = "Then {message} {fate}."
     EXHAUSTED_PAUSES = (

@@ -17,7 +17,7 @@ from jmsclient.trigger.doubts import EVERY_POLICY
 from jmsclient.trigger.election.eligibility import needs_one_replica, settings_obstacle
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
 from jmsclient.trigger.policies.resolver import doubts_duplicates
-from jmsclient.trigger.policies.retries import is_interrupted_call, is_tried_again
+from jmsclient.trigger.policies.retries import covers_client_errors, is_interrupted_call, is_tried_again
 from jmsclient.trigger.reruns.scope import RerunScope
 from jmsclient.trigger.state.hold import hold_store_of
 
@@ -84,14 +84,21 @@ def _handler_raises(subject: Subject) -> Iterator[Statement]:
     failed = fates.after_failure(subject)
     has_retries = bool(retry.times and retry.on)
     has_other_errors = Exception not in retry.on
+    retries_clients = has_retries and covers_client_errors(trigger)
+    client_retried = say(Sentence.CLIENT_RETRIED, Risk(Mark.TWICE, "retry"), count=retry.times, seconds=retry.budget)
     if has_retries:
         yield say(Sentence.RETRIED, Risk(Mark.TWICE, "retry"), count=retry.times, seconds=retry.budget)
     if subject.suspends and retry.on:
         sentence = Sentence.EXHAUSTED_PAUSES if has_retries else Sentence.ERROR_PAUSES
         yield say(sentence, _PAUSE, Risk(Mark.TWICE, "on_retry_failure"))
+        if retries_clients:
+            yield client_retried
+            yield Statement(Sentence.CLIENT_EXHAUSTED, failed)
         if has_other_errors:
             yield Statement(Sentence.OTHER_ERROR, failed)
     elif has_retries:
+        if retries_clients:
+            yield client_retried
         yield Statement(Sentence.EXHAUSTED if has_other_errors else Sentence.EXHAUSTED_BY_ANY, failed)
     else:
         yield Statement(Sentence.NOT_RETRIED, failed)

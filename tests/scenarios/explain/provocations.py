@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+import httpx2
 import pytest
 
 from jmsclient import InDoubtError, Status, TransientError
@@ -225,9 +226,9 @@ def pause_after_interruption(rig: Rig, statement: Statement) -> Seen:
     return check_pause(rig)
 
 
-def count_retries(rig: Rig, statement: Statement) -> Seen:
+def count_retries(rig: Rig, statement: Statement, error: type[Exception] | None = None) -> Seen:
     rig.start(on_error="dead_letter")
-    rig.send("a", temporary_error(rig))
+    rig.send("a", error or temporary_error(rig))
     rig.settle()
     first, *retries = rig.calls["a"]
     assert len(retries) == statement.count
@@ -724,6 +725,8 @@ PROOFS: dict[Sentence, tuple[Provocation, ...]] = {
     Sentence.RESOLVER_UNSURE: (partial(resolve, answer=Status.IN_DOUBT),),
     Sentence.RESOLVER_PAUSES: (partial(resolve, answer=TransientError("the lookup is down")),),
     Sentence.RETRIED: (count_retries,),
+    Sentence.CLIENT_RETRIED: (partial(count_retries, error=httpx2.ReadTimeout), partial(count_retries, error=httpx2.ConnectError)),
+    Sentence.CLIENT_EXHAUSTED: (partial(fail, error=httpx2.ConnectError),),
     Sentence.EXHAUSTED: (fail_temporarily, fail_without_retry),
     Sentence.EXHAUSTED_BY_ANY: (fail,),
     Sentence.EXHAUSTED_PAUSES: (pause_after_error,),

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from jmsclient import Delivery, HandlerTimeoutError, Message, NoEffectError, Retry, Status, TransientError, TriggerOptions, Worker
+from jmsclient.errors import RequestTimeoutError
 from jmsclient.message.dead_letter import REASON
 from jmsclient.trigger.state.doubt_notes import note_of
 from tests.support.waiting import wait_until
@@ -102,6 +103,8 @@ def test_wrapped_timeout_is_parked_with_its_text_and_suspends_nothing(jms, setti
         (ValueError(), {"retry": Retry(0, on=ValueError)}, 1, ["handler_failed"]),
         (ValueError(), {"retry": 5, "on_error": "redeliver"}, 2, []),
         (ValueError(), {"in_doubt": "run"}, 1, ["handler_failed"]),
+        (ValueError(), {"retry": 5, "in_doubt": "run"}, 2, []),
+        (NoEffectError(), {"retry": 5, "in_doubt": "run"}, 1, ["handler_failed"]),
         (TransientError(), {"retry": 5}, 2, []),
         (NoEffectError(), {}, 1, ["handler_failed"]),
     ],
@@ -110,6 +113,11 @@ def test_wrapped_timeout_is_parked_with_its_text_and_suspends_nothing(jms, setti
 def test_wrapped_timeout_is_an_ordinary_error_if_the_program_says_so(jms, error, settings, runs, reasons):
     _, calls = run_failing_once(jms, caused(error, TimeoutError()), **settings)
     assert (len(calls), jms.in_doubt, [letter.properties[REASON] for letter in jms.dead_letters]) == (runs, [], reasons)
+
+
+def test_wrapped_request_timeout_is_not_retried_as_a_clients_error(jms):
+    _, calls = run_failing_once(jms, caused(ValueError(), RequestTimeoutError()), retry=5, in_doubt="run")
+    assert (calls, len(jms.dead_letters)) == (["17"], 1)
 
 
 @pytest.mark.parametrize(
