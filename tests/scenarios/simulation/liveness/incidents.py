@@ -97,13 +97,16 @@ def _disrupt(site: Site, disruption: Disruption) -> float:
     """Begin a disruption, and return the seconds for which it may last."""
     host = _target(site, disruption)
     site.world.log("FAULT", disruption.kind, host.process.name)
+    broker_may_lag = site.plan.asks_for_order  # only an election waits for a lost consumer's messages
     if disruption.kind == "kill":
+        if host.link is not None and not broker_may_lag:
+            host.link.cut()
         host.kill()
         return 3.0
     if disruption.kind == "cut":
         delay = site.world.random.uniform(0, MAX_NOTICE_DELAY)
         if host.link is not None:
-            host.link.cut(*site.world.random.choice(((0, 0), (delay, 0), (0, delay), (0, delay))))
+            host.link.cut(*site.world.random.choice([(0, 0), (delay, 0), *[(0, delay)] * 2 * broker_may_lag]))
         return delay
     for each in site.hosts if disruption.kind == "deploy" else [host]:
         each.command(partial(each.restart, GRACE))

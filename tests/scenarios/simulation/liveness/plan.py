@@ -13,7 +13,7 @@ from typing import Any
 
 HOUR = 3600.0
 CONDITIONS = {
-    "hosts": ("A", "AB", "AB"),
+    "hosts": ("A", "AB"),
     "client": ("amqp", "amqp with a hold limit", "java", "java"),
     "delivery_limit": (10,),
     "history_bytes": (None, None, 4 << 20, 12 << 20),
@@ -29,19 +29,22 @@ CONDITIONS = {
     "long_share": (0.0, 0.1),
     "patience": (4, 12),
     "max_backlog": (40, 100, 250),
+    "asks_for_order": (False, False, True),
 }
 """The choices for each condition.
 
 `latency` is the longest network delay, and 0.1 lets the history limit a key's pace. With a `concurrency` of 1, the trigger is
 serial and has one customer. `load` is the busy customer's share of its capacity, and `customers` is the number of the others.
 `long_share` of their orders have many steps. `patience` and `max_backlog` limit the traffic while it is thinned out.
+Without `asks_for_order`, a single host keeps each key's order by itself, and holds no election. Two hosts need one, and
+a serial trigger has a line only if it asks for the order.
 """
 
 OUTAGES = (
     *("one_error", "one_error", "errors", "hangs", "refusals", "flaky"),
     *("no_history", "no_history", "no_broker", "slow_host", "none"),
 )
-DURATIONS = ((2.0, 30.0), (30.0, 300.0), (300.0, HOUR), (2 * HOUR, 4 * HOUR))
+DURATIONS = ((2.0, 30.0), (30.0, 600.0), (HOUR / 3, HOUR), (2 * HOUR, 4 * HOUR))
 BRIEF_OUTAGES = {"none": 60.0, "slow_host": 120.0}
 """The longest durations of the outages that would only cost processor time if they lasted longer."""
 DISRUPTIONS = ("restart", "deploy", "kill", "cut", "cut")
@@ -85,6 +88,7 @@ class Plan(SimpleNamespace):
     def __init__(self, seed: int, fixed: Mapping[str, Any]) -> None:
         random = Random(f"plan {seed}")
         super().__init__(**{name: random.choice(choices) for name, choices in CONDITIONS.items()} | dict(fixed))
+        self.asks_for_order |= len(self.hosts) > 1 or self.concurrency == 1
         self.slow_starters = random.choice(("", "", "A", "AB"))
         self.start_stall = random.choice(START_STALLS)
         self.start_gap = random.uniform(0, random.choice((0.3, 2.0)))

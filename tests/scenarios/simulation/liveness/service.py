@@ -30,7 +30,10 @@ class ShippingService:
 
     def declare(self, worker: Worker) -> None:
         plan = self._plan
-        order = {"order_by": "customer", "concurrency": plan.concurrency} if plan.concurrency > 1 else {"ordered": True}
+        if plan.concurrency == 1:
+            order = {"ordered": True}
+        else:
+            order = {"order_by": "customer", "concurrency": plan.concurrency} | ({} if plan.asks_for_order else {"ordered": False})
         trigger = worker.trigger(
             ORDERS,
             name=TRIGGER,
