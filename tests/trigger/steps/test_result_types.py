@@ -153,3 +153,12 @@ def test_result_that_would_be_read_back_as_another_class_is_not_stored():
 def test_result_with_keys_that_json_would_merge_is_not_stored(hint):
     with pytest.raises(ValueError, match='such as 1 and "1"'):
         ResultType(hint).write({1: "a", "1": "b"})
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [(float, 1200), (float, 2**53 + 1), (float | None, 3), (list[float], [1, 2.0]), (dict[str, float], {"a": 1, "b": 1.0})],
+)
+def test_integer_under_float_stays_an_integer(hint, value):
+    result_type = ResultType(hint)
+    assert repr(result_type.read(result_type.write(value))) == repr(value)
