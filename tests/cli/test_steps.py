@@ -6,7 +6,7 @@ import re
 import pytest
 
 from jmsclient.history import open_history
-from jmsclient.history.steps import Ledger, StoredStep
+from jmsclient.history.steps import Ledger, StoredRefusal, StoredStep
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from jmsclient.trigger.steps import rules
@@ -42,8 +42,19 @@ def test_show_has_all_that_a_decision_needs(jmsclient, history):
     assert r"unfinished, started 1970-01-02 00:00:01 UTC; it ended with TimeoutError: \x1b" in text
     assert "--done for the step pay also needs its result" in text
     steps = json.loads(jmsclient("in-doubt", "show", "17", *HISTORY, "--format", "json").stdout)["steps"]
-    unset = dict.fromkeys(["decided_by", "note", "lookup_answer"])
+    unset = dict.fromkeys(["decided_by", "note", "lookup_answer", "refusal"])
     assert steps[0] == {"name": "reserve", "state": "done", "result": "shelf 4", "at": 86400.0, **unset}
+
+
+def test_show_has_a_refusal_without_its_secrets_and_claims_no_effect(jmsclient, history):
+    refusal = StoredRefusal("shop.Declined", ["token=hunter2"], {"key": "hunter2"}, "Declined: token=***")
+    record(history, card=StoredStep("doubted", 1.0, note=rules.REFUSED_AGAIN, refusal=refusal), reserve=RESERVED)
+    text = jmsclient("in-doubt", "show", "17", *HISTORY).stdout
+    as_json = jmsclient("in-doubt", "show", "17", *HISTORY, "--format", "json").stdout
+    assert "its refusal is Declined: token=***" in text
+    assert "--step card --not-done has the handler call the step" in text
+    assert json.loads(as_json)["steps"][0]["refusal"] == refusal.text
+    assert not any(words in text + as_json for words in ("hunter2", "taken effect", "Wait until"))
 
 
 @pytest.mark.parametrize(

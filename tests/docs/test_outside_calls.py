@@ -35,8 +35,12 @@ CHARGED_BUT_UNCLEAR = {
     "307": Reaction(307, headers={"Location": "/payments"}, is_late=True),
     "408": Reaction(408, is_late=True),
 }
-NO_EFFECT = {**{error.__name__: Reaction(error("not sent"), None) for error in NOT_SENT}, "429": Reaction(429, None)}
-DECLINED = {"200": Reaction(state="declined"), **{str(status): Reaction(status, None) for status in (400, 401, 402, 403, 422)}}
+NO_EFFECT = {
+    **{error.__name__: Reaction(error("not sent"), None) for error in NOT_SENT},
+    "401": Reaction(401, None),
+    "429": Reaction(429, None),
+}
+DECLINED = {"200": Reaction(state="declined"), **{str(status): Reaction(status, None) for status in (400, 402, 403, 422)}}
 both_providers = pytest.mark.parametrize("replays", [False, True], ids=["current state", "replay"])
 
 

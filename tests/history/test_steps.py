@@ -7,7 +7,7 @@ import pytest
 from jmsclient.history.commands import Replace
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.step_decisions import read_ledger
-from jmsclient.history.steps import KIND, Ledger, StoredStep
+from jmsclient.history.steps import KIND, Ledger, StoredRefusal, StoredStep
 from jmsclient.testing import ManualClock
 
 pytestmark = pytest.mark.rule("TR-87")
@@ -37,6 +37,17 @@ def test_later_fields_are_stored_in_a_row_that_looks_like_a_step():
     assert written(Ledger(steps={"pay": ASKED}).after_loss().with_step("pay", ASKED)) == STORED
     ledger = read(STORED, age=10)
     assert (ledger.steps, ledger.are_gaps_from_loss) == ({"pay": ASKED._replace(missing_for=10.0, repeated_for=15.0)}, True)
+
+
+def test_refusal_and_captured_variables_are_later_fields():
+    step = StoredStep("not_done", 1.5, captured="c1", refusal=StoredRefusal("bank.Declined", ["no"], {"code": 51}, "Declined: no"))
+    stored = (
+        '[1,1,null,false,{"pay":["not_done",1.5,null],"":["not_done",0,{"pay":[658741028,{"captured":"c1",'
+        '"refusal":["bank.Declined",["no"],{"code":51},"Declined: no"]}]}]}]'
+    )
+    assert written(Ledger(steps={"pay": step})) == stored
+    assert read(stored).steps["pay"].to_step("pay").refusal == "Declined: no"
+    assert read(stored).steps == {"pay": step}
 
 
 def test_ledger_without_later_fields_keeps_the_earlier_form():

@@ -6,7 +6,7 @@ import pytest
 
 from jmsclient import Delivery, Message
 from jmsclient.history.step_notes import NOT_CALLED
-from jmsclient.history.steps import StoredStep
+from jmsclient.history.steps import StoredRefusal, StoredStep
 from tests.support.browser import click_link, wait_for_text
 from tests.support.shop import BEARER, HOSTILE, Shop
 from tests.support.waiting import wait_until
@@ -93,7 +93,8 @@ def test_page_shows_a_lookups_answer_and_offers_to_call_an_uncalled_step(open_sh
     park(shop, "17")
     asked = StoredStep("started", 1.0, after=600.0, failure=f"has failed with {HOSTILE}").to_step("book", has_lookup=True)
     uncalled = StoredStep("doubted", 1.0, note=NOT_CALLED).to_step("charge")
-    monkeypatch.setattr("jmsclient.operations.console.steps.steps_of", lambda history, parked: [asked, uncalled])
+    refused = StoredStep("doubted", 1.0, note=NOT_CALLED, refusal=StoredRefusal("Declined", [], {}, HOSTILE)).to_step("card")
+    monkeypatch.setattr("jmsclient.operations.console.steps.steps_of", lambda history, parked: [asked, uncalled, refused])
     page = visit(shop.address)
     click_link(page, "Decide")
     click_link(page, "17")
@@ -101,6 +102,9 @@ def test_page_shows_a_lookups_answer_and_offers_to_call_an_uncalled_step(open_sh
     wait_for_text(article, f"Its lookup has failed with {HOSTILE}")
     choice = article.locator(".choice", has_text="The step charge was not called")
     assert choice.locator("b").all_inner_texts() == ["Call it", "Another step did its work"]
+    wait_for_text(article, f"Its refusal is {HOSTILE}")
+    choice = article.locator(".choice", has_text="The step card was refused")
+    assert choice.locator("b").all_inner_texts() == ["Keep the refusal", "Call it"]
 
 
 @pytest.mark.slow

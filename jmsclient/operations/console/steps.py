@@ -15,7 +15,10 @@ def step_fields(history: DocumentHistory, parked: ParkedMessage, *, with_results
     """Return the message's `recorded_steps`, if it has any. A result is JSON text, and is as confidential as a body."""
     steps = steps_of(history, parked)
     rows = [_row(step, with_results) | {"seen": step_version(parked, step)} for step in shown_steps(steps)]
-    return {"recorded_steps": rows, "omitted_steps": len(steps) - len(rows)} if rows else {}
+    fields: Json = {"recorded_steps": rows, "omitted_steps": len(steps) - len(rows)} if rows else {}
+    unfinished = [step for step in steps if step.state == "unfinished"]
+    has_no_call_under_way = bool(unfinished) and all(step.is_uncalled for step in unfinished)
+    return fields | {"advice": None} if has_no_call_under_way else fields
 
 
 def _row(step: Step, with_result: bool) -> Json:
@@ -28,6 +31,7 @@ def _row(step: Step, with_result: bool) -> Json:
         "decided_by": step.decided_by and as_text(step.decided_by),
         "note": step.note and as_text(step.note),
         "lookup_answer": step.lookup_answer and as_text(step.lookup_answer),
+        "refusal": step.refusal and as_text(step.refusal),
         "needs_result": step.needs_result,
         "is_uncalled": step.is_uncalled,
         "has_returned": step.has_returned,

@@ -30,12 +30,34 @@ const describe = (step) =>
 		`${STATES[step.state]}.`,
 		`Started at ${dateTime(step.at)}, ${elapsed(step.at)} ago.`,
 		step.note && `It ${step.note}.`,
+		step.refusal && `Its refusal is ${step.refusal}.`,
 		step.lookup_answer && `Its lookup ${step.lookup_answer}.`,
 		step.result && `Result: ${step.result}.`,
 		step.decided_by && `Decided by ${step.decided_by}.`,
 	]
 		.filter(Boolean)
 		.join(" ");
+
+/** Offer a run that gets the refusal again, or a call. To skip a refused step would tell the handler that it had succeeded. */
+function refusedStepChoice(message, step, action) {
+	const run = () =>
+		performAction(
+			{ act: "new", on: [message.key], seen: [message.seen] },
+			{ title: `Run ${message.id} again?`, yes: "Run again", text: "The handler skips its finished steps. Any work outside its steps is repeated." },
+		);
+	const call = () =>
+		performAction(
+			{ act: "not_done", ...action },
+			{ title: `Call ${step.name} for ${message.id}?`, yes: "Call it", text: "If a later step has done its work, that happens twice." },
+		);
+	return h(
+		"div",
+		{ key: step.name, class: "choice ask" },
+		h("h2", null, `The step ${step.name} was refused, and has had no effect. Should it be called again?`),
+		button([h("b", null, "Keep the refusal"), h("small", null, "Runs the handler, which gets the refusal again.")], run),
+		button([h("b", null, "Call it"), h("small", null, "Runs the handler, which calls this step. No later step must have done or undone its work.")], call),
+	);
+}
 
 function uncalledStepChoice(message, step, action) {
 	const call = () =>
@@ -62,6 +84,7 @@ const answerText = ({ name, state, decided_by: by }) =>
 
 export function stepChoice(message, step) {
 	const action = { on: [message.key], seen: [step.seen], step: step.name, started_at: step.at };
+	if (step.refusal) return refusedStepChoice(message, step, action);
 	if (step.is_uncalled) return uncalledStepChoice(message, step, action);
 	async function happened() {
 		const text = `The handler runs again, skips the step and sends its messages. ${WAIT_ADVICE}`;
