@@ -141,8 +141,8 @@ def test_server_that_was_down_at_the_start_is_unavailable_until_it_passes(start_
     with TestBroker() as broker, shop(broker.url, server.url) as worker:
         server.start()
         broker.send("orders", "17")
-        wait_until(lambda: named(events, "suspended"))
-        assert "CONFIG SET appendonly yes" in named(events, "suspended")[0].text
+        wait_until(lambda: named(events, "history_refuses_writes"))
+        assert "CONFIG SET appendonly yes" in named(events, "history_refuses_writes")[0].text
         assert worker.ran == []
         server.execute("CONFIG", "SET", "appendonly", "yes")
         wait_until(lambda: worker.ran == ["17"])
