@@ -25,6 +25,15 @@ def test_free_bytes_follow_maxmemory(start_redis):
         assert history.free_bytes("t") is None
 
 
+def test_server_that_evicts_always_has_room_for_some_followers(start_redis):
+    server = start_redis("--maxmemory", str(MAXMEMORY), "--maxmemory-policy", "allkeys-lru")
+    with open_history(server.url) as history:
+        assert history.free_bytes("t") > MAXMEMORY / 2
+        for number in range(MAXMEMORY // 50_000):  # a cache that shares the server
+            server.execute("SET", f"page {number}", "x" * 50_000)
+        assert history.free_bytes("t") == MAXMEMORY // 10
+
+
 def test_followers_that_exceed_maxmemory_all_run(start_redis, events, monkeypatch):
     monkeypatch.setattr(parked, "POLL_INTERVAL", 0.1)
     parcels = [f"a{number}" for number in range(MAXMEMORY // 100_000 + 10)]
