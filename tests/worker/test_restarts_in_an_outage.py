@@ -151,6 +151,14 @@ def test_refresh_repeats_a_lost_write_and_restores_a_lost_suspension(monkeypatch
     assert recorded_after(record.suspension.note_resume, is_lost=True) is None
 
 
+def test_lane_that_reaches_its_history_after_a_resume_finds_no_suspension():
+    record = TriggerRecord(LocalNoticeBoard(), "orders", history_ttl=60, lease=1, wall=lambda: 0.0, has_monitor=True)
+    record.open(TriggerFacts(suspension=RecordedSuspension.PLAIN), "orders", is_new=False)
+    assert record.suspension.found is RecordedSuspension.PLAIN
+    record.suspension.note_resume()
+    assert record.suspension.found is None
+
+
 @pytest.mark.rule("TR-49")
 @pytest.mark.parametrize("was_suspended", [False, True])
 def test_worker_that_starts_without_its_history_receives_only_once_it_can_work(shop, was_suspended):

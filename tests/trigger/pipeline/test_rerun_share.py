@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from jmsclient import Done
+from jmsclient import Delivery, Done, Retry, TransientError
 from jmsclient.history.authors import RERUN
 from jmsclient.testing import TestBroker
 from tests.support.payments import DurableHistory
@@ -87,6 +87,19 @@ def test_reruns_do_not_take_a_gap_between_messages_for_an_empty_queue(shipping, 
         finally:
             shipping.permits.release(len(PARKED))
         shipping.until_finished(len(PARKED + RECEIVED))
+
+
+def test_reruns_that_wait_for_a_retry_leave_their_share_to_others(shipping, monkeypatch):
+    def ship_and_fail(parcel: str, delivery: Delivery):
+        ship(parcel, delivery)
+        raise TransientError
+
+    monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.01)
+    ship = shipping.handler()
+    shipping.permits.release(len(PARKED))
+    decide_reruns(shipping)
+    with shipping.worker(ship_and_fail, concurrency=2, retry=Retry(1, first=3600, ceiling=3600)):
+        shipping.until(lambda: sorted(shipping.finished) == PARKED)
 
 
 def test_single_handler_takes_reruns_and_received_messages_in_turns(shipping):

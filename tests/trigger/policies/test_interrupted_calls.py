@@ -115,6 +115,12 @@ def test_wrapped_timeout_is_an_ordinary_error_if_the_program_says_so(jms, error,
     assert (len(calls), jms.in_doubt, [letter.properties[REASON] for letter in jms.dead_letters]) == (runs, [], reasons)
 
 
+@pytest.mark.parametrize(("in_doubt", "runs"), [("park", 1), ("acknowledge", 1), ("run", 2)])
+def test_clients_failure_to_connect_is_retried_only_if_the_handler_may_run_twice(jms, in_doubt, runs):
+    _, calls = run_failing_once(jms, type("ConnectTimeout", (Exception,), {})(), retry=5, in_doubt=in_doubt)
+    assert (len(calls), len(jms.dead_letters)) == (runs, 2 - runs)
+
+
 def test_wrapped_request_timeout_is_not_retried_as_a_clients_error(jms):
     _, calls = run_failing_once(jms, caused(ValueError(), RequestTimeoutError()), retry=5, in_doubt="run")
     assert (calls, len(jms.dead_letters)) == (["17"], 1)

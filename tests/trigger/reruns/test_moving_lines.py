@@ -203,6 +203,18 @@ class TestPages:
             shipping.until_finished(3)
         assert shipping.finished == ["a1", "a3", "a4"]
 
+    @pytest.mark.usefixtures("no_timed_polls")
+    def test_lane_that_has_become_a_standby_runs_no_further_follower(self, shipping, monkeypatch):
+        with shipping.worker(lookup=False, **BY_CUSTOMER):
+            form_line(shipping, followers=3)
+            may_end = hold_first_follower(shipping)
+            decided = shipping.trigger.pipeline._parts.decided
+            monkeypatch.setattr(decided, "can_run", lambda: False)
+            may_end.set()
+            shipping.until(lambda: "a2" in shipping.calls or [copy.id for copy in shipping.history.decided("ship")] == ["a2"])
+            shipping.until(lambda: not decided.lines)
+        assert shipping.finished == ["a1"]
+
     def test_follower_that_suspends_its_trigger_keeps_its_turn(self, shipping):
         shipping.script["a2"] = [TransientNoEffectError("busy")]
         with shipping.worker(lookup=False, on_retry_failure="suspend", **BY_CUSTOMER):

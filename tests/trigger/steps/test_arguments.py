@@ -20,6 +20,7 @@ from jmsclient.history.steps import REPEAT_WARNING
 from jmsclient.trigger.steps.arguments import arguments_hash, captured_hash
 from jmsclient.trigger.steps.positions import could_be_position, is_numbered
 from jmsclient.trigger.steps.rules import OTHER_ARGUMENTS
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-87")
 
@@ -194,6 +195,25 @@ def test_lambda_with_other_variables_needs_a_decision_only_under_a_position(paym
             assert (payments.parked(), payments.note()) == ({"17": "step"}, OTHER_ARGUMENTS + REPEAT_WARNING)
             payments.decide(done=True)
         assert (payments.letters(), payments.calls) == (["paid item 1"], ["item 1"])
+
+
+@pytest.mark.parametrize("settled_by", ["lookup", "person"])
+def test_settled_lambda_is_not_skipped_for_another_item(bank, settled_by):
+    def pay(claim: str, delivery: Delivery):
+        item, transfer = items.pop(0), bank.transfer
+        delivery.once("line0", resolved_by(lambda: Done("found"), after=1)(lambda: transfer(item)))
+        raise TransientError
+
+    items = ["tea", "tea", "rye"]
+    with bank.worker(pay):
+        bank.parked()
+        if settled_by == "person":
+            bank.decide(done=True)
+        else:
+            bank.history.decide("pay", "17", "new", "on call")
+        wait_until(lambda: not items)
+        bank.parked()
+    assert bank.note() == OTHER_ARGUMENTS + REPEAT_WARNING
 
 
 def shifting(payments, name, transfer):
