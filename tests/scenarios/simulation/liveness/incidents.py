@@ -7,6 +7,7 @@ from functools import partial
 
 from tests.scenarios.simulation.host import Host
 from tests.scenarios.simulation.liveness.carrier import CLIENT_TIMEOUT
+from tests.scenarios.simulation.liveness.idle_time import sleep_until
 from tests.scenarios.simulation.liveness.plan import Disruption, Incident
 from tests.scenarios.simulation.liveness.site import Site
 from tests.scenarios.simulation.scheduler import Process
@@ -26,10 +27,10 @@ def play_incident(site: Site, incident: Incident) -> None:
     _begin_outage(site, incident)
     ends = [began + incident.seconds]
     for disruption in incident.disruptions:
-        scheduler.sleep(max(0.0, began + disruption.at - scheduler.now))
+        sleep_until(scheduler, began + disruption.at)
         ends.append(scheduler.now + _disrupt(site, disruption))
         site.disturbed_until = max(site.disturbed_until, ends[-1])
-    scheduler.sleep(max(0.0, ends[0] - scheduler.now))
+    sleep_until(scheduler, ends[0])
     site.carrier.end_outage()
     scheduler.sleep(max(CLIENT_TIMEOUT * (incident.outage == "hangs"), max(ends) - scheduler.now, 0.0))
     while any(host.pending_commands for host in site.hosts):

@@ -11,14 +11,13 @@ import traceback
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from jmsclient.trigger.election import replica
-from jmsclient.trigger.election.replica import READ_INTERVAL
 from tests.scenarios.simulation import substitutes
 from tests.scenarios.simulation.application import DEAD_LETTERS
 from tests.scenarios.simulation.liveness.alerts import GAUGE_DELAY, AlertCheck
 from tests.scenarios.simulation.liveness.book import BUSY_CUSTOMER, OrderBook
+from tests.scenarios.simulation.liveness.idle_time import restore_intervals
 from tests.scenarios.simulation.liveness.incidents import play_incident, slow_down, stall_once, supervise
-from tests.scenarios.simulation.liveness.plan import HOUR, Plan
+from tests.scenarios.simulation.liveness.plan import Plan
 from tests.scenarios.simulation.liveness.service import SHIPPED
 from tests.scenarios.simulation.liveness.site import Site
 from tests.scenarios.simulation.liveness.waits import may_be_at_bound, watch_waits
@@ -75,8 +74,7 @@ class LivenessSchedule:
 
     def play(self) -> None:
         substitutes.use(self._clock, self._seed)
-        is_long = any(incident.seconds > HOUR for incident in self.plan.incidents)
-        replica.READ_INTERVAL = replica.RENEW_INTERVAL if is_long else READ_INTERVAL  # a standby's polls would double the cost
+        restore_intervals()
         try:
             self._clock.run(self.world.servers, self._run)
         except StuckError as error:
@@ -224,7 +222,7 @@ class LivenessSchedule:
                 if self.world.chance(2 * OTHERS_PER_BUSY_ORDER):
                     self._site.send_other_order()
                 due = now + max(self._interval(), (now - began) / self.plan.patience)
-            self._clock.sleep(min(due - now, max(self._cost, 0.25)))
+            self._clock.sleep(min(due - now, max(self._cost, 0.25, min(now - began, 300) / 100)))
 
     def _interval(self) -> float:
         return self._cost / self.plan.load * self.world.random.uniform(0.5, 1.5)
