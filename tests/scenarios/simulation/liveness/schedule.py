@@ -102,10 +102,11 @@ class LivenessSchedule:
             self._cost = self._measure_cost()
             self._play_incidents()
             self.world.log("all is calm")
-            calm_at = self._clock.now
-            self._await_recovery()
-            self._catch_up()
-            self._finish(max(calm_at + RECOVERY_TIMEOUT, self._clock.now))
+            recovered_by = self._clock.now + RECOVERY_TIMEOUT
+            self._await_recovery(RECOVERY_TIMEOUT)
+            while not self._catch_up():
+                self._await_recovery(recovered_by - self._clock.now)
+            self._finish(max(recovered_by, self._clock.now))
             self._check_remains()
         except OverdueError as error:
             self._report("finishes_in_time", f"{error}; {self._describe_backlog()}")
@@ -143,7 +144,7 @@ class LivenessSchedule:
     def _play_incidents(self) -> None:
         for incident in self.plan.incidents:
             if incident.awaits_recovery:
-                self._await_recovery()
+                self._await_recovery(RECOVERY_TIMEOUT)
             for _ in range(incident.orders_before):
                 self._send_at_full_rate()
             thread = self._clock.spawn(
@@ -153,7 +154,7 @@ class LivenessSchedule:
                 lambda thread=thread: not thread.is_alive(), incident.seconds + RECOVERY_TIMEOUT, "a worker does not restart"
             )
 
-    def _await_recovery(self) -> None:
+    def _await_recovery(self, timeout: float) -> None:
         """Wait until the busy customer's oldest order has finished, and neither a suspension nor other lines can stop the next."""
         site = self._site
         site.send_busy_order()
@@ -162,13 +163,18 @@ class LivenessSchedule:
         def has_recovered() -> bool:
             if not oldest.is_finished or any(host.trigger.reason for host in site.hosts if host.trigger.role != "standby"):
                 return False
-            others = sum(size for order, size in site.history.copies.items() if order.customer != BUSY_CUSTOMER)
-            return not may_be_at_bound(site, 2 * others)
+            return not may_be_at_bound(site, 2 * self._bytes_of_other_lines())
 
-        self._send_thinly(has_recovered, RECOVERY_TIMEOUT, "the busy customer is not served again")
+        self._send_thinly(has_recovered, timeout, "the busy customer is not served again")
 
-    def _catch_up(self) -> None:
-        """Send at the full rate until the busy customer has neither a backlog nor a line, and a while longer."""
+    def _bytes_of_other_lines(self) -> int:
+        return sum(size for order, size in self._site.history.copies.items() if order.customer != BUSY_CUSTOMER)
+
+    def _catch_up(self) -> bool:
+        """Send at the full rate until the busy customer has neither a backlog nor a line, and a while longer.
+
+        Return False if the lines of other customers reach their bound first, because their first orders still await a rerun.
+        """
         book, began = self._book, self._clock.now
         backlog = len(book.backlog())
         bound = CATCH_UP_MARGIN + CATCH_UP_FACTOR * backlog * self._cost / (1 - self.plan.load)
@@ -176,10 +182,17 @@ class LivenessSchedule:
         while len(book.backlog()) > 2 or any(order.was_parked for order in book.backlog()):
             if self._clock.now > began + bound:
                 raise OverdueError(f"the busy customer was {backlog} orders behind, and {bound:.0f} s later {len(book.backlog())}")
+            if self.plan.history_bytes and may_be_at_bound(self._site, self._bytes_of_other_lines()) and self._has_standing_line():
+                return False
             self._send_at_full_rate()
         self._catch_up_text = f"caught up with {backlog} in {self._clock.now - began:.0f} of {bound:.0f} s"
         for _ in range(STEADY_ORDERS):
             self._send_at_full_rate()
+        return True
+
+    def _has_standing_line(self) -> bool:
+        """Return whether another customer's oldest order is parked after a run."""
+        return any(order.runs and order.was_parked for order in self._book.next_orders() if order.customer != BUSY_CUSTOMER)
 
     def _finish(self, recovered_by: float) -> None:
         """Keep sending until the orders so far have finished, and then wait for the last ones."""
