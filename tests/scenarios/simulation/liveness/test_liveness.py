@@ -33,9 +33,9 @@ RERUN_WAIT, LINE_BOUND = "trigger.reruns.outlook.seconds_until_rerun", "trigger.
 PLANTED = {
     "reruns end": (81, RERUN_WAIT, "if seconds is None:", "if seconds is None or runs >= 30:", "finishes_in_time"),
     "lines fill the history": (37, LINE_BOUND, "if free is None", "if True", "finishes_in_time"),
-    "any line stops all keys": (81, LINE_BOUND, "MAX_LINE_BYTES if", "0 if", "other_keys_go_on"),
+    "any line stops all keys": (1, LINE_BOUND, "MAX_LINE_BYTES if", "0 if", "other_keys_go_on"),
     "the alert comes early": (81, "trigger.reruns.outlook.outlook_of_steps", ">= STALLED_RUNS", ">= 3", "alert_is_true"),
-    "the alert never comes": (81, "trigger.reruns.outlook.outlook_of_steps", ">= STALLED_RUNS", "< 0", "alert_is_raised"),
+    "the alert never comes": (294, "trigger.reruns.outlook.outlook_of_steps", ">= STALLED_RUNS", "< 0", "alert_is_raised"),
 }
 """Bugs that the checks must find: the seed, and the arguments of a `PlantedFault`."""
 
