@@ -122,6 +122,7 @@ def test_failure_that_suspends_the_trigger_is_reported(jms, events):
     jms.run(worker)
     jms.send("orders", "ada")
     wait_until(lambda: worker.triggers["book"].state == "suspended")
+    worker.stop()  # a log line that follows the end of Sentry's client would start one of its threads for good
     assert list(map(marks, events)) == [("ada", ["ada"], ["ada"])]
 
 
