@@ -4,7 +4,6 @@ import gzip
 import time
 import zlib
 from dataclasses import dataclass
-from functools import cache
 from queue import Queue
 from uuid import uuid4
 
@@ -109,15 +108,14 @@ def classic_with_openwire(tmp_path_factory):
     yield from started(MultiProtocolClassic, tmp_path_factory)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def connect(request):
-    """Return a function that connects a client once per module, and closes it before its broker stops."""
+    """Return a function that connects a client, which is closed after the test."""
 
-    @cache
     def connected(broker_name, client_type):
         broker = request.getfixturevalue(broker_name)
         client = client_type(broker)
-        request.node.addfinalizer(client.close)
+        request.addfinalizer(client.close)
         return broker, client
 
     return connected
