@@ -48,7 +48,12 @@ def handlers(begin, release):
     return locals()
 
 
-@pytest.mark.parametrize("kind", ["plain", "awaiting", "batch", "session", "async_session", "busy"])
+OUTLASTS_STOP = pytest.mark.leaves_running("the handler's task waits for the broker beyond the stop")
+
+
+@pytest.mark.parametrize(
+    "kind", ["plain", "awaiting", "batch", "session", pytest.param("async_session", marks=OUTLASTS_STOP), "busy"]
+)
 @pytest.mark.slow_except(1)
 def test_stop_during_an_outage_leaves_a_message_in_doubt_only_if_its_handler_is_still_running(shop, release, monkeypatch, kind):
     monkeypatch.setattr(shutdown, "CLEANUP_TIMEOUT", 1.0 if kind == "async_session" else 0.05)
