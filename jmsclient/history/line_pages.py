@@ -91,7 +91,7 @@ def _read_places(history: HistoryStore, trigger: str, key_lines: Sequence[KeyLin
 
 
 def _page_of(line: KeyLine, places: Sequence[LinePlace], copies: dict[Member, ParkedMessage]) -> LinePage:
-    """Return the places up to the first whose message has run, or that somebody else has decided."""
+    """Return the places up to the first whose message has run, or that has been decided elsewhere."""
     page = LinePage(line, deque(), 0)
     for place in places:
         copy = copies.get(place.member) if place.member else None
