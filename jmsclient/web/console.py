@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -47,6 +47,7 @@ Short streams let a server that waits for open requests shut down, and ensure th
 """
 MAX_REQUEST_SIZE = 4 << 20
 Query = Mapping[str, str]
+T = TypeVar("T")
 
 
 class ConsoleApplication:
@@ -77,6 +78,7 @@ class ConsoleApplication:
             Route("/api/events", self._events),
             Route("/api/session", self._session, methods=["POST"]),
             Route("/api/act", self._action, methods=["POST"]),
+            Route("/api/drop-preview", partial(self._query, ActionRequest, service.preview_drop), methods=["POST"]),
             *(Route(f"/api/{name}", partial(self._view, view)) for name, view in views.items()),
             *(_file_route(path) for path in (Path(__file__).parent / "page").iterdir() if path.suffix in MEDIA_TYPES),
         ]
@@ -100,16 +102,13 @@ class ConsoleApplication:
 
     async def _action(self, request: Request) -> Response:
         user = self._access.authenticate(request)
-        body = bytearray()
-        try:
-            async for chunk in request.stream():
-                body += chunk
-                if len(body) > MAX_REQUEST_SIZE:
-                    raise HTTPException(413, "This request is too large: select fewer items.")
-            action = ActionRequest(**json.loads(body))
-        except (ValueError, TypeError, RecursionError, ConfigurationError, ClientDisconnect) as error:
-            raise HTTPException(400, f"Invalid action: {error}") from None
+        action = await _read_body(request, ActionRequest, "action")
         return _json_response(await _call_in_thread(partial(self._service.perform_action, action, user)))
+
+    async def _query(self, kind: Callable[..., T], view: Callable[[T], Json], request: Request) -> Response:
+        """Serve a view whose arguments are too long for a URL."""
+        self._access.authenticate_reader(request)
+        return _json_response(await _call_in_thread(partial(view, await _read_body(request, kind, "request"))))
 
     async def _events(self, request: Request) -> Response:
         self._access.authenticate_reader(request)
@@ -125,6 +124,18 @@ class ConsoleApplication:
             if self._service.closed:
                 return
             yield f"event: now\ndata: {await _call_in_thread(partial(self._service.now, text))}\n\n"
+
+
+async def _read_body(request: Request, kind: Callable[..., T], name: str) -> T:
+    body = bytearray()
+    try:
+        async for chunk in request.stream():
+            body += chunk
+            if len(body) > MAX_REQUEST_SIZE:
+                raise HTTPException(413, "This request is too large: select fewer items.")
+        return kind(**json.loads(body))
+    except (ValueError, TypeError, RecursionError, ConfigurationError, ClientDisconnect) as error:
+        raise HTTPException(400, f"Invalid {name}: {error}") from None
 
 
 async def _call_in_thread(call: Callable[[], Json]) -> str:

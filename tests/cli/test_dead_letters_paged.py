@@ -14,6 +14,7 @@ from jmsclient.message.copies import faithful_copy
 from jmsclient.message.dead_letter import FAILED_AT, KEY, ORIGINAL_DESTINATION, REASON, SERVICE
 from jmsclient.operations.action_results import DONE
 from jmsclient.operations.console.dead_letter_index import identify
+from jmsclient.operations.console.dead_letter_keys import DeadLetterKeys
 from jmsclient.operations.console.dead_letter_repairs import settle_dead_letters
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.paged_queues import PagedQueue
@@ -103,7 +104,11 @@ def test_copy_that_fails_before_the_deletion_is_kept(shop, monkeypatch):
 def test_console_takes_a_withheld_dead_letter(shop, retry_by):
     deployment = SimpleNamespace(connection=lambda: shop.connection, destination=Queue, histories=dict, name="default")
     key, _ = identify(shop.failed, shop.browse(shop.failed)[-1])
-    assert list(settle_dead_letters(deployment, shop.failed, [key], retry_by=retry_by)) == [(key, DONE)]
+    assert list(
+        settle_dead_letters(
+            deployment, shop.failed, [key], dropped_keys=DeadLetterKeys(deployment, "ada", keep=False), retry_by=retry_by
+        )
+    ) == [(key, DONE)]
     assert (shop.numbers(shop.failed), shop.numbers(shop.orders)) == (ALL[:-1], ALL[-1:] if retry_by else [])
 
 

@@ -322,7 +322,7 @@ def test_letter_that_another_consumer_holds_is_awaited_and_never_called_handled(
             assert "2 refused: another consumer holds messages of DLQ" in shop.act("drop", *keys)["text"]
         dropping = pool.submit(shop.act, "drop", *keys)
         shop.poll("now", lambda now: now["actions"])
-    assert dropping.result()["text"] == "2 messages: dropped."
+    assert dropping.result()["text"] == "2 messages: dropped. Forgot 2 keys, so a resend runs."
 
 
 @pytest.mark.real

@@ -49,7 +49,7 @@ def test_action_that_loses_its_connection_is_unknown_and_can_be_repeated(shop, m
         patch.setattr(DeadLetterQueue, method, lose_connection)
         result = shop.act(act, reason=group["reason"], until=group["last"])
     assert (result["unknown"], result["whole"], "twice" in result["text"]) == (2, False, act == "retry")
-    assert result["text"].startswith("The result is unknown for 2: cut. Refresh")
+    assert "The result is unknown for 2: cut. Refresh" in result["text"]
     assert shop.act(act, reason=group["reason"], until=group["last"])["count"] == 2
 
 
@@ -117,7 +117,10 @@ def test_drop_by_reason_spares_other_reasons_and_later_failures(shop: Shop, monk
     seen, _ = shop.reasons(3)
     shop.send("later", fails="key")
     shop.reasons(4)  # another user refreshes the list
-    assert shop.act("drop", reason=seen["reason"], until=seen["last"])["text"] == "2 messages: dropped."
+    assert (
+        shop.act("drop", reason=seen["reason"], until=seen["last"])["text"]
+        == "2 messages: dropped. Forgot 2 keys, so a resend runs."
+    )
     assert [message.properties["uuid"] for message in shop.session.create_browser("DLQ")] == ["other", "later"]
     (row,) = shop.get("dead-letters", reason=seen["reason"])["items"]
     assert ["fails", "key"] in shop.get("message", key=row["key"])["content"]["body"]

@@ -1,5 +1,7 @@
 """A bulk retry leaves the dead letters that are In Doubt, and a drop frees the key, in the command and in the console."""
 
+import json
+
 import pytest
 
 from jmsclient import Message, Queue
@@ -9,7 +11,7 @@ from jmsclient.operations import dropped_keys
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.dead_letters import peek_messages, record_of
 from tests.support.browser import click_link, wait_for_text
-from tests.support.shop import Shop
+from tests.support.shop import BEARER, Shop
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.rule("TR-70"), pytest.mark.slow]
@@ -138,7 +140,7 @@ def test_letter_stays_if_its_key_cannot_be_forgotten(shop, monkeypatch):
     def fail(*arguments):
         raise HistoryUnavailableError("the history is down")
 
-    monkeypatch.setattr(dropped_keys, "_forget_own_entries", fail)
+    monkeypatch.setattr(dropped_keys, "_look_up", fail)
     assert command(shop, "drop", "bug", "--yes") != 0
     assert "bug" in letters(shop)
 
@@ -146,3 +148,68 @@ def test_letter_stays_if_its_key_cannot_be_forgotten(shop, monkeypatch):
 def test_drop_without_a_history_says_that_the_key_stays(shop, capsys):
     assert main(["dead-letters", "drop", "--from", "orders", "--yes", "--url", shop.url]) == 0
     assert "the keys of 1 are not forgotten" in capsys.readouterr().err
+
+
+def resend_runs(shop):
+    shop.send("bug", fails="value")
+    wait_until(lambda: shop.booked or shop.worker.triggers["book"].counters["duplicate"])
+    return shop.booked == ["bug"]
+
+
+@pytest.mark.parametrize("keep", [False, True])
+def test_command_counts_the_keys_before_and_after_a_drop(shop, capsys, keep):
+    options = ["--keep-keys"] * keep
+    before = "with --keep-keys, the keys of 1 are not forgotten" if keep else "the drop forgets 1 key, so that a resend runs"
+    assert command(shop, "drop", "--all", "--dry-run", *options) == 0
+    assert (before in capsys.readouterr().err, len(letters(shop))) == (True, 3)
+    assert command(shop, "drop", "--all", "--yes", *options) == 0
+    said = capsys.readouterr().err
+    assert (before in said, "--keep-keys" in said, said.splitlines()[-1]) == (
+        True,
+        True,
+        "forgot 0 keys" if keep else "forgot 1 key",
+    )
+    assert (letters(shop), resend_runs(shop)) == ([], not keep)
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("keep", [False, True])
+def test_page_counts_the_keys_before_and_after_a_drop(shop, visit, keep):
+    key = keys(shop)["bug"]
+    page = visit(shop.address)
+    page.goto(f"{shop.address}#/find/bug/{key.replace('%', '%25')}")
+    page.get_by_role("button", name="Drop").click()
+    dialog = page.get_by_role("dialog")
+    wait_for_text(dialog, "This forgets 1 key, so that a resend runs.")
+    dialog.get_by_label("Keep the keys").set_checked(keep)
+    dialog.get_by_role("button", name="Drop").click()
+    wait_for_text(page.get_by_role("status"), "Kept 1 key" if keep else "Forgot 1 key")
+    assert resend_runs(shop) is not keep
+
+
+@pytest.mark.parametrize("shares_store", [True, False])
+def test_console_forgets_another_services_key_or_says_that_it_cannot(shop, open_shop, tmp_path, shares_store):
+    other = open_shop(shop.url, queue="other", **({} if shares_store else {"history": f"sqlite:{tmp_path / 'other.db'}"}))
+    other.reasons(3)
+    [row] = other.get("find", q="bug")["items"]
+    preview = json.loads(other.http("api/drop-preview", BEARER, json.dumps({"act": "drop", "on": [row["key"]]})).text)
+    assert preview == {"keys": int(shares_store), "exact": True, "unreached": int(not shares_store)}
+    assert ("Did not find 1 key of another service" in other.act("drop", row["key"])["text"]) is not shares_store
+    assert resend_runs(shop) is shares_store
+
+
+def test_list_finds_a_part_of_an_error(shop, capsys):
+    for text, expected in (("O ANSW", ["late-1", "late-2"]), ("valueerror: val", ["bug"]), (".*", [])):
+        assert command(shop, "list", "--grep", text, "--format", "json") == 0
+        assert [json.loads(line)["uuid"] for line in capsys.readouterr().out.splitlines()] == expected
+
+
+def test_list_fails_for_an_unreadable_history_but_not_for_a_missing_one(shop, tmp_path, capsys):
+    path = tmp_path / "other.db"
+    options = ["--url", shop.url, "--history", f"sqlite:{path}"]
+    assert main(["dead-letters", "list", *options]) == 0
+    assert main(["dead-letters", "retry", "--from", "other", *options]) == 1
+    path.write_bytes(b"not a database" * 500)
+    capsys.readouterr()
+    assert main(["dead-letters", "list", *options]) == 1
+    assert "bug" in capsys.readouterr().out

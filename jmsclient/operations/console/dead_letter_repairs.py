@@ -13,12 +13,12 @@ from jmsclient.history.decisions import ALREADY_HANDLED
 from jmsclient.message import Message
 from jmsclient.operations.action_results import DONE, ActionResult, refused
 from jmsclient.operations.console.dead_letter_index import identify, owner_of
+from jmsclient.operations.console.dead_letter_keys import DeadLetterKeys
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.text import short_name
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
-from jmsclient.operations.dropped_keys import forget_keys
 from jmsclient.operations.trigger_evidence import TriggerEvidence
 from jmsclient.system.shell import command_line
 
@@ -34,10 +34,10 @@ def settle_dead_letters(
     keys: Sequence[MessageKey],
     *,
     retry_by: str | None,
-    drop_by: str = "console",
+    dropped_keys: DeadLetterKeys,
     target: Destination | None = None,
 ) -> Iterator[tuple[MessageKey, ActionResult]]:
-    """Requeue these dead letters on behalf of the user `retry_by`. If that is None, drop them on behalf of `drop_by`.
+    """Requeue these dead letters on behalf of the user `retry_by`. If that is None, drop them with their `dropped_keys`.
 
     A search hides the messages that it has passed from other consumers. So a message counts as missing only after a second search,
     during which no other consumer has held any.
@@ -49,7 +49,7 @@ def settle_dead_letters(
         with DeadLetterQueue(deployment.connection(), deployment.destination(queue)) as letters:
             messages = letters.find(partial(_take, missing, queue), missing.total())
             is_contended = missing.total() > 0 and letters.is_contended()
-            for message, result in _settle(deployment, letters, messages, retry_by, drop_by, target):
+            for message, result in _settle(deployment, letters, messages, retry_by, dropped_keys, target):
                 yield identify(queue, message)[0], result
         if messages:
             deadline = time.monotonic() + CONTENTION_TIMEOUT
@@ -75,7 +75,7 @@ def _settle(
     letters: DeadLetterQueue,
     found: Sequence[Message],
     retry_by: str | None,
-    drop_by: str,
+    dropped_keys: DeadLetterKeys,
     target: Destination | None,
 ) -> Iterator[tuple[Message, ActionResult]]:
     messages = []
@@ -90,8 +90,7 @@ def _settle(
             yield message, refused(f"it came from a topic or stream, and its service is unknown; {advice}")
     if retry_by is None:
         for group in letters.batches(messages):
-            for history in deployment.histories().values():
-                forget_keys(history, group, drop_by)
+            dropped_keys.forget(group)
             letters.drop(group)
             yield from ((message, DONE) for message in group)
     else:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import cached_property
 
@@ -75,6 +75,13 @@ class Deployment:
         """Return the histories by display name. Raises the errors of `open_history`."""
         return self._histories
 
+    def open_namespace(self, namespace: str) -> Iterator[DocumentHistory]:
+        """Open another service's part of each store whose URL is known. The caller closes them."""
+        return iter(())
+
+    def has_history(self, trigger: str) -> bool:
+        return bool(self._histories)
+
     def parking_histories(self) -> list[DocumentHistory]:
         """Return the histories that may have undecided messages, each store once. Raises the errors of `open_history`."""
         histories = list(self.histories().values())
@@ -137,6 +144,12 @@ class WorkerDeployment(Deployment):
             histories[f"{label} of {trigger}" if label in histories else label] = history or self._open(declared)
         return histories
 
+    def open_namespace(self, namespace: str) -> Iterator[DocumentHistory]:
+        return (open_history(declared, namespace=namespace) for declared in self._declared_histories if isinstance(declared, str))
+
+    def has_history(self, trigger: str) -> bool:
+        return bool(self._declared_histories) and trigger not in self._triggers_without_history
+
     def outboxes(self) -> list[OutboxStore]:
         outbox = config_of(self._worker).outbox
         return super().outboxes() + ([] if outbox is None else [outbox.store])
@@ -168,6 +181,10 @@ class WorkerDeployment(Deployment):
             for name, arguments in config_of(self._worker).declared().items()
             if arguments["history"] is not None
         }
+
+    @cached_property
+    def _triggers_without_history(self) -> set[str]:
+        return {name for name, arguments in config_of(self._worker).declared().items() if arguments["history"] is None}
 
     def _open(self, declared: str | DocumentHistory) -> DocumentHistory:
         if not isinstance(declared, str):

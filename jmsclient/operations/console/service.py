@@ -72,6 +72,10 @@ class ConsoleService:
         finally:
             self._overview.expire()
 
+    def preview_drop(self, request: ActionRequest) -> Json:
+        """Return the numbers of history keys that a drop concerns. See `ConsoleActions.preview_drop`."""
+        return self._actions.preview_drop(request)
+
     def close(self) -> None:
         """Stop the sampler thread, and close the broker connection and the histories. Idempotent."""
         self._closed.set()

@@ -16,14 +16,32 @@ export function announce(text) {
 	if (!$("said").classList.contains("wrong")) showStatus(text);
 }
 
+let answer = () => {};
+/** Return whether the user confirms the dialog. The event `close` comes late, so it may belong to the previous dialog. */
 function showDialog(children) {
 	const dialog = $("ask");
+	answer(false);
 	dialog.replaceChildren();
-	patch(dialog, [h("form", { onsubmit: (event) => (event.preventDefault(), dialog.close("yes")) }, children)]);
-	dialog.returnValue = "";
-	dialog.showModal();
-	return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes")));
+	patch(dialog, [h("form", { onsubmit: (event) => (event.preventDefault(), dialog.close(), answer(true)) }, children)]);
+	dialog.onclose = () => dialog.open || answer(false);
+	if (!dialog.open) dialog.showModal();
+	return new Promise((resolve) => (answer = resolve));
 }
+
+const DOUBLE_CLICK_MS = 500;
+const DOUBLE_CLICK_PIXELS = 4;
+let lastClick = null;
+/** Ignore the second half of a double click if the first half has put another button under the pointer, as a dialog does. */
+function ignoreStrayClick(event) {
+	if (!event.detail) return; // the keyboard
+	const click = { button: event.target.closest("button"), at: event.timeStamp, x: event.clientX, y: event.clientY };
+	const isSamePlace = lastClick && Math.hypot(click.x - lastClick.x, click.y - lastClick.y) <= DOUBLE_CLICK_PIXELS;
+	const isRepeat = isSamePlace && (event.detail > 1 || click.at - lastClick.at < DOUBLE_CLICK_MS);
+	if (isRepeat && click.button && click.button !== lastClick.button) (event.preventDefault(), event.stopPropagation());
+	else lastClick = click;
+}
+addEventListener("click", ignoreStrayClick, { capture: true });
+
 const close = () => $("ask").close("");
 export const confirmAction = ({ title, text, yes }) =>
 	showDialog([
@@ -36,6 +54,17 @@ export const confirmAction = ({ title, text, yes }) =>
 			button(yes, null, { type: "submit", class: "first" }),
 		),
 	]);
+
+/** Confirm a drop that forgets keys. Return whether to keep them instead, or null on cancel. */
+export async function promptForKeys({ title, text, yes }) {
+	const confirmed = await showDialog([
+		h("h2", { id: "asked" }, title),
+		h("p", null, text),
+		h("label", { class: "option" }, h("input", { id: "keep", type: "checkbox" }), "Keep the keys, because the work was completed by hand"),
+		h("div", { class: "choice" }, button("Cancel", close, { autofocus: true }), button(yes, null, { type: "submit", class: "first" })),
+	]);
+	return confirmed ? $("keep").checked : null;
+}
 
 /** Return the token that the user enters, or null on cancel. The input is then removed from the document. */
 export async function promptForToken(text) {

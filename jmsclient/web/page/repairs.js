@@ -1,8 +1,9 @@
 /* The buttons that retry, redirect and drop dead letters and refused outbox messages. */
 
-import { promptForDestination } from "./dialogs.js";
+import { promptForDestination, promptForKeys, showStatus } from "./dialogs.js";
 import { button, h } from "./elements.js";
 import { openReason, performAction } from "./server.js";
+import { query } from "./session.js";
 import { otherServiceWarning, pluralize } from "./words.js";
 
 const CONSEQUENCES = {
@@ -28,6 +29,24 @@ async function retryAskingAboutDoubt(action, confirmation) {
 	return performAction({ ...action, on, count: action.count && action.count - response.count, in_doubt: true }, { title, yes: "Retry anyway", text });
 }
 
+/** Drop dead letters after a confirmation that counts their keys, and offers to keep them. */
+async function dropAskingAboutKeys(action, confirmation) {
+	const preview = await query("drop-preview", action).catch((error) => showStatus(`Nothing was done. ${error.message}`, true));
+	if (!preview) return;
+	const { keys, exact, unreached } = preview;
+	const text = [
+		confirmation.text,
+		keys ? `This forgets ${exact ? "" : "up to "}${pluralize(keys, "key")}, so that a resend runs.` : "This forgets no key.",
+		unreached &&
+			`This console does not find ${pluralize(unreached, "key")} of another service. That service may skip a resend, so that both copies are lost. Drop such messages in its own console.`,
+	]
+		.filter(Boolean)
+		.join(" ");
+	if (!keys) return performAction(action, { ...confirmation, text });
+	const keep = await promptForKeys({ ...confirmation, text });
+	if (keep !== null) performAction({ ...action, keep_keys: keep });
+}
+
 /** Return the buttons for the messages of `selection`, which have the given state. Retrying one message needs no confirmation,
     unless it is in another service's group. */
 export function repairButtons(state, selection, name, { bulk = false, disabled = false, group = openReason() } = {}) {
@@ -37,7 +56,7 @@ export function repairButtons(state, selection, name, { bulk = false, disabled =
 	const label = (verb) => (bulk ? `${verb} ${name}` : verb);
 	const confirmation = (verb, text) => ({ title: `${verb} ${name}?`, yes: verb, text: warned(text) });
 	const retry = () => retryAskingAboutDoubt({ act: "retry", ...selection }, (bulk || warning) && confirmation("Retry", texts.retry));
-	const drop = () => performAction({ act: "drop", ...selection }, confirmation("Drop", texts.drop));
+	const drop = () => (state === "refused" ? performAction : dropAskingAboutKeys)({ act: "drop", ...selection }, confirmation("Drop", texts.drop));
 	async function redirect() {
 		const to = await promptForDestination({ title: `Retry ${name} to another destination?`, text: warned(texts.redirect) });
 		const action = { act: "retry", ...selection, to };

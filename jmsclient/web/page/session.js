@@ -11,7 +11,10 @@ async function request(address, options) {
 	if (!response.ok) throw Object.assign(new Error(body.error), { status: response.status });
 	return body;
 }
-export const get = (name, query = {}) => request(`${name}?${new URLSearchParams(query)}`);
+export const get = (name, fields = {}) => request(`${name}?${new URLSearchParams(fields)}`);
+/** Like `get`, for arguments that are too long for a URL. */
+export const query = (name, body) =>
+	request(name, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) });
 export const post = (name, body = {}) =>
 	request(name, {
 		method: "POST",
