@@ -1,12 +1,13 @@
-"""Prints the reports of `jmsclient history show` as a table, JSON lines or CSV."""
+"""Prints the reports of `jmsclient history show` and `history list` as a table, JSON lines or CSV."""
 
 from __future__ import annotations
 
 import csv
 import re
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
+from itertools import chain, islice
 from typing import Any
 
 from jmsclient.cli.output import echo, format_json, print_json_lines, print_table
@@ -33,9 +34,34 @@ def print_reports(reports: Sequence[KeyReport], form: str) -> None:
         for number, report in enumerate(_with_others(reports)):
             echo(*[""][:number], *(f"{name:<15} {text}" for name, text in _readable_fields(report).items()))
     else:
-        print_table(_TABLE_COLUMNS, map(_cells, _with_others(reports)))
-        notes = dict.fromkeys((report.state, report.note) for report in _with_others(reports) if report.note)
-        echo(*(f"{state}: {note}" for state, note in notes))
+        _print_table(_with_others(reports), _TABLE_COLUMNS, _cells)
+
+
+def print_listing(reports: Iterator[KeyReport], form: str) -> None:
+    """Print exactly one record for each key, without holding the reports in memory. Only JSON has the `others` of a key."""
+    first = list(islice(reports, 1))  # a scan that fails must not leave a header, which would look like an empty result
+    if form == "json":
+        print_json_lines(map(_json_fields, chain(first, reports)))
+    elif form == "csv":
+        _print_csv(chain(first, reports))
+    elif first:
+        _print_table(chain(first, reports), ("trigger", *_TABLE_COLUMNS), lambda each: [display_name(each.trigger), *_cells(each)])
+    else:
+        echo("no key matches", err=True)
+
+
+def _print_table(reports: Iterable[KeyReport], columns: Sequence[str], cells: Callable[[KeyReport], list[str]]) -> None:
+    """Print a row for each report, and then each different note once."""
+    notes: dict[str, None] = {}
+
+    def rows() -> Iterator[list[str]]:
+        for report in reports:
+            if report.note:
+                notes[f"{report.state}: {report.note}"] = None
+            yield cells(report)
+
+    print_table(columns, rows())
+    echo(*notes)
 
 
 def spreadsheet_text(text: str) -> str:
@@ -71,6 +97,7 @@ def _fields(report: KeyReport) -> dict[str, Any]:
         "may_be_lost": report.may_be_lost,
         "lost_at": _iso(report.lost_at),
         "note": report.note,
+        "reused_key": report.reused_key,
     }
 
 
@@ -106,9 +133,8 @@ def _cells(report: KeyReport) -> list[str]:
 
 def _print_csv(reports: Iterable[KeyReport]) -> None:
     writer = csv.writer(_Stdout(), quoting=csv.QUOTE_NONNUMERIC, lineterminator="\n")
-    for number, fields in enumerate(map(_fields, reports)):
-        if not number:
-            writer.writerow(fields)
+    writer.writerow(_fields(KeyReport(trigger="", key="", state="no record")).keys())
+    for fields in map(_fields, reports):
         fields["steps"] = format_json(fields["steps"], ensure_ascii=False) if fields["steps"] else None
         writer.writerow(spreadsheet_text(value) if isinstance(value, str) else value for value in fields.values())
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from datetime import datetime
+from functools import partial
 
 import click
 
@@ -25,7 +26,6 @@ def parse_time(context: click.Context, parameter: click.Parameter, text: str | N
         ) from None
 
 
-since_option = click.option(
-    "--since", metavar="TIME", callback=parse_time, help="Only messages that failed since TIME: 2030-01-31T02:30, or 2h."
-)
-before_option = click.option("--before", metavar="TIME", callback=parse_time, help="Only messages that failed before TIME.")
+time_option = partial(click.option, metavar="TIME", callback=parse_time)
+since_option = time_option("--since", help="Only messages that failed since TIME: 2030-01-31T02:30, or 2h.")
+before_option = time_option("--before", help="Only messages that failed before TIME.")

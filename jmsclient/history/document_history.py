@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from uuid import UUID
 
 from jmsclient.destination import display_name
-from jmsclient.errors import IllegalStateError, LeaseLostError
+from jmsclient.errors import ConfigurationError, IllegalStateError, LeaseLostError
 from jmsclient.history import step_decisions
 from jmsclient.history.commands import Claim, Command, Complete, Entry, Park, Release, Renew, Reply, State, Status
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.decisions import decide_message
 from jmsclient.history.ids import stored_id
+from jmsclient.history.listing import Instant, Listing, Selection, log_gap
 from jmsclient.history.names import HistoryNames, find_entries, search_trigger
 from jmsclient.history.report import KeyReport, find_steps, key_text, report_keys
 from jmsclient.history.results import Claimed, ParkedMessage
@@ -37,6 +38,41 @@ class DocumentHistory(HistoryStore):
             HistoryUnavailableError: The store failed or did not respond in time.
         """
         return list(report_keys(self, trigger, keys))
+
+    def reports(
+        self,
+        trigger: str | None = None,
+        *,
+        since: Instant | None = None,
+        before: Instant | None = None,
+        state: str | Iterable[str] | None = None,
+        on_gap: Callable[[str], object] | None = None,
+    ) -> Iterator[KeyReport]:
+        """List the keys by the time of their last change, as `jmsclient history list` does. This reads all entries first.
+
+        A message that has left no entry, such as one without a key, is not listed. Only its dead letter shows it.
+
+        Args:
+            trigger: A trigger's `name=`, or else its destination, such as "orders". None means all triggers.
+            since: The earliest `updated_at` to list: a `datetime`, a `date`, a Unix time, or a `timedelta` for an age. A date, and
+                a time without a zone, are local.
+            before: The end of the period, which is not included, in the same forms.
+            state: The state to list, such as "dead-lettered", or several. None means all.
+            on_gap: Called before the first report with a sentence for each reason why keys may be missing: the retention, a data
+                loss, or compact entries. Default: log a warning.
+
+        Returns:
+            One report for each key, oldest first. Keep the history open while you iterate.
+
+        Raises:
+            ConfigurationError: An argument is invalid.
+            UnsupportedFeatureError: The store cannot scan its entries.
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        if not isinstance(trigger, str | None):
+            raise ConfigurationError(f"trigger={trigger!r}: expected a trigger's name, or None for all triggers")
+        selection = Selection.of(since, before, state)
+        return Listing(self, HistoryNames(self), trigger, selection, on_gap=on_gap or log_gap).reports()
 
     def lookup(self, trigger: str, id: str, *, source: str | None = None) -> Entry | None:  # noqa: A002
         """Read the stored entry of a key. To learn what happened to a message, call `report` instead.

@@ -26,6 +26,7 @@ from jmsclient.history.entries import StoredEntry, apply, copy_change
 from jmsclient.history.memory_outbox import MemoryOutbox
 from jmsclient.history.paging import Listed, PagedHistory
 from jmsclient.history.results import ParkedMessage
+from jmsclient.history.scans import SCAN_PAGE_SIZE, EntryPage, ScannedEntry
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.precise_time import precise
 
@@ -145,6 +146,16 @@ class MemoryHistory(PagedHistory):
             now = self._clock.monotonic()
             records = self._find(keys, now)
         return [None if record is None else record.stored.to_entry(now) for record in records]
+
+    def scan_entries(self, trigger: str | None, sources: Collection[str]) -> Iterator[EntryPage]:
+        with self._reading() as now:
+            all_keys = list(self._records)
+        yield EntryPage(now, ())  # shows the store's time, before the work below delays the next page
+        keys = (key for key in all_keys if trigger in (None, key[0]) and key[1] in sources)
+        while page := list(islice(keys, SCAN_PAGE_SIZE)):
+            with self._reading() as now:
+                records = zip(page, self._find(page, now), strict=True)
+            yield EntryPage(now, [ScannedEntry(*key, record.stored.to_entry(now)) for key, record in records if record is not None])
 
     def purge_expired(self) -> int:
         removed = 0

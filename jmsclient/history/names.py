@@ -23,6 +23,8 @@ SET_SOURCE = "activation"
 """The source of a join set's id."""
 MADE_UP_SOURCE = "made-up"
 """The source of the id under which a message without an id is parked."""
+MESSAGE_SOURCES = (*SOURCES, SET_SOURCE, MADE_UP_SOURCE, *SEPARATE_SOURCES)
+"""The sources of the entries that stand for messages. The others are records, stream positions and the like."""
 
 _Found = TypeVar("_Found")
 _ESCAPE = re.compile(r"\\(?:[nrt]|x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
@@ -171,9 +173,9 @@ def _read(history: HistoryStore, trigger: str, groups: Iterable[list[tuple[str, 
     wanted = list(dict.fromkeys(chain.from_iterable(listed)))
     entries = zip(wanted, history.lookup_many(trigger, wanted) if wanted else (), strict=True)
     found = {key: FoundEntry(*key, entry) for key, entry in entries if entry is not None}
-    return [sorted((found[key] for key in group if key in found), key=_rank) for group in listed]
+    return [latest_first(found[key] for key in group if key in found) for group in listed]
 
 
-def _rank(found: FoundEntry) -> tuple[bool, float]:
+def latest_first(entries: Iterable[FoundEntry]) -> list[FoundEntry]:
     """Put the latest entry first, but a join set before a member that has the same id, because only the set has the result."""
-    return found.entry.state is State.JOINED, found.entry.updated
+    return sorted(entries, key=lambda found: (found.entry.state is State.JOINED, found.entry.updated))

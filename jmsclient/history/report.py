@@ -116,6 +116,8 @@ class KeyReport:
     """A sentence on what a resend does, or on what this report cannot tell. A key without a record always has one."""
     others: tuple[KeyReport, ...] = ()
     """Older entries of the key, as after a change of `id_from`, and parked messages that have the key but another body."""
+    reused_key: str | None = None
+    """For a correction or another message that is recorded as `KEY#HASH`, the key that it shares with an earlier message."""
 
 
 def report_keys(history: HistoryStore, trigger: str, keys: Iterable[str | int | UUID]) -> Iterator[KeyReport]:
@@ -168,8 +170,11 @@ class Reporter:
 
     def _report_page(self, keys: Sequence[str]) -> list[KeyReport]:
         found = find_entries(self._history, self._trigger, keys)
-        now = time.time()
-        found = self._with_recorded_drops(found)
+        return self.report_entries(keys, found, time.time())
+
+    def report_entries(self, keys: Sequence[str], found: list[list[FoundEntry]], now: float) -> list[KeyReport]:
+        """Report on a page of keys whose entries have been read. The entries' ages refer to the Unix time `now`."""
+        found = self._with_recorded_drops(found, now)
         ledger_keys = [
             [_ledger_key(self._history, self._trigger, each) for each in entries] or [stored_id_from_listing(key)]
             for key, entries in zip(keys, found, strict=True)
@@ -178,25 +183,28 @@ class Reporter:
         reports = []
         for key, entries, group in zip(keys, found, ledger_keys, strict=True):
             if not entries:
-                reports.append(_with_steps(replace(self._no_record, key=key), ledgers, group[0]))
+                reports.append(_with_steps(replace(self.no_record, key=key), ledgers, group[0]))
                 continue
             latest, *others = (
-                _with_steps(self._of_entry(key, each, now), ledgers, ledger_key)
+                _with_steps(self._of_entry(key, each, ledger_key, now), ledgers, ledger_key)
                 for each, ledger_key in zip(entries, group, strict=True)
             )
             reports.append(replace(latest, others=tuple(others)) if others else latest)
         return reports
 
-    def _with_recorded_drops(self, found: list[list[FoundEntry]]) -> list[list[FoundEntry]]:
+    def _with_recorded_drops(self, found: list[list[FoundEntry]], now: float) -> list[list[FoundEntry]]:
         """Show the drop of a dead letter that keeps its key as that entry's decision."""
         kept = [each for entries in found for each in entries if _is_letter_in_doubt(each.entry)]
         if not (kept and self._history.supports_records):
             return found
         records = self._history.lookup_many(self._trigger, [drops.record_key(each.id, each.entry) for each in kept])
-        dropped = {(each.id, each.source): _as_dropped(each, record) for each, record in zip(kept, records, strict=True) if record}
+        elapsed = time.time() - now
+        dropped = {
+            (each.id, each.source): _as_dropped(each, record, elapsed) for each, record in zip(kept, records, strict=True) if record
+        }
         return [[dropped.get((each.id, each.source), each) for each in entries] for entries in found]
 
-    def _of_entry(self, key: str, found: FoundEntry, now: float) -> KeyReport:
+    def _of_entry(self, key: str, found: FoundEntry, ledger_key: str | None, now: float) -> KeyReport:
         entry = found.entry
         state = state_of(entry)
         return KeyReport(
@@ -215,6 +223,7 @@ class Reporter:
             decision=_decision(entry, now),
             retention=self._retention,
             note=_note(state, entry),
+            reused_key=ledger_key if found.source in steps.SEPARATE_SOURCES else None,
         )
 
     @cached_property
@@ -223,7 +232,8 @@ class Reporter:
         return None if record is None else record.retention
 
     @cached_property
-    def _no_record(self) -> KeyReport:
+    def no_record(self) -> KeyReport:
+        """The report of any key without an entry, which tells how such a key can be missing."""
         is_doubted = self._may_have_lost_data()
         loss_age = self._history.seconds_since_loss(self._trigger)
         lost_at = _instant(time.time() - loss_age) if math.isfinite(loss_age) else None
@@ -270,9 +280,12 @@ def _is_letter_in_doubt(entry: Entry) -> bool:
     return state_of(entry) == "dead-lettered" and (entry.reason or "").startswith(IN_DOUBT)
 
 
-def _as_dropped(found: FoundEntry, record: Entry) -> FoundEntry:
+def _as_dropped(found: FoundEntry, record: Entry, elapsed: float) -> FoundEntry:
+    """Add the drop to an entry that was read `elapsed` seconds before the record."""
     by = (record.value or b"").decode(errors="replace") + DROP_MARK
-    return found._replace(entry=replace(found.entry, outcome=DROPPED, decision="new", decided_by=by, decided=record.updated))
+    return found._replace(
+        entry=replace(found.entry, outcome=DROPPED, decision="new", decided_by=by, decided=record.updated - elapsed)
+    )
 
 
 def _note(state: KeyState, entry: Entry) -> str | None:

@@ -11,7 +11,9 @@ from jmsclient import ConfigurationError, Delivery, HistoryUnavailableError, NoE
 from jmsclient.history import DocumentHistory, Entry, Forget, State, open_history
 from jmsclient.history.ids import stored_id
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.redis.request_limit import MAX_ARGUMENTS
 from jmsclient.history.report import step_decision
+from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.steps import Ledger, Step, StoredStep
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord
 from jmsclient.operations.dropped_keys import forget_keys
@@ -305,3 +307,39 @@ def test_report_follows_a_drop_and_a_step_that_a_person_has_marked_as_done(jms, 
         jms.send("orders", {"id": 1})
         wait_until(lambda: states(history, "orders", [1]) == ["completed"])
         jms.stop()
+
+
+@pytest.mark.slow_except(3)
+def test_large_report_finds_the_few_keys_of_each_source(history):
+    for key, source in (("3", "uuid"), ("50", "key"), ("99", "activation")):
+        complete(history, key, source=source)
+    history.claim(ORDERS, "7", token="a")
+    found = {report.key: (report.source, report.state) for report in history.report(ORDERS, range(100)) if report.id}
+    completed = {"3": ("uuid", "completed"), "50": ("key", "completed"), "99": ("activation", "completed")}
+    assert found == completed | {"7": ("JMSMessageID", "running")}
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("history", ["redis"], indirect=True)
+def test_large_redis_lookup_reads_only_the_sources_that_are_in_use(history, monkeypatch):
+    complete(history, "1")
+    monkeypatch.setattr(history._connections, "execute", execute := Mock(wraps=history._connections.execute))
+    entries = history.lookup_many(ORDERS, [(str(key), "uuid") for key in range(5000)] + [("1", "key"), ("2", "key")])
+    requests = [request for call in execute.call_args_list for request in call.args[1]]
+    assert [entry is not None for entry in entries] == [False] * 5000 + [True, False]
+    assert sum(request[0] == "PTTL" for request in requests) == 2
+    assert max(map(len, requests)) <= MAX_ARGUMENTS
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("history", ["postgresql", "mysql"], indirect=True)
+def test_sql_lookup_reads_the_renewals_only_of_running_entries(history, monkeypatch):
+    complete(history, "1")
+    history.claim(ORDERS, "2", source="key", token="a", lease=0.0)
+    history.claim(ORDERS, "key:2", source="renewal", token="a")
+    with history._reading() as driver:
+        dialect = dialect_of(driver)
+    monkeypatch.setattr(dialect, "read", read := Mock(wraps=dialect.read))
+    _, running, absent = history.lookup_many(ORDERS, [(key, "key") for key in "123"])
+    assert (running.lease_alive, absent) == (True, None)
+    assert [key[3] for call in read.call_args_list for key in call.args[1] if key[2] == "renewal"] == ["key:2"]

@@ -1,4 +1,6 @@
-"""Checks of scanning, counting and finding parked messages (TR-34). The defaults of `DocumentHistory` pass them."""
+"""Checks of listing all keys, and of scanning, counting and finding parked messages (TR-34). Only the first needs more than the
+defaults of `DocumentHistory`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,7 @@ from itertools import islice
 
 import pytest
 
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
 from jmsclient.history import Claim, DocumentHistory, ParkedMessage
 from jmsclient.history.ids import stored_id
 from jmsclient.history.results import ParkedCount
@@ -26,7 +28,21 @@ def _park_in_turn(history: DocumentHistory, keys: Iterable[tuple[str, str]]) -> 
 
 
 class ListingChecks:
-    """The checks of `scan_parked`, `count_parked` and `find_parked`."""
+    """The checks of `scan_parked`, `count_parked`, `find_parked` and `scan_entries`."""
+
+    def test_scan_of_entries_lists_each_key_once_in_the_order_of_time(self, history: DocumentHistory) -> None:
+        try:
+            history.reports()
+        except UnsupportedFeatureError:
+            pytest.skip("the store does not implement scan_entries")
+        history.complete("a", "expired", token="t", history_ttl=0.001)
+        history.complete("a", "no message", source="position", token="t")
+        for trigger, id_, source in [("a", "1", "uuid"), ("b", "3", "key"), ("a", "2", "JMSMessageID"), ("a", "1", "key")]:
+            time.sleep(0.003)
+            history.complete(trigger, id_, source=source, token="t", outcome="dead_lettered")
+        listed = [(report.trigger, report.key, report.source, len(report.others)) for report in history.reports(on_gap=str)]
+        assert listed == [("b", "3", "key", 0), ("a", "2", "JMSMessageID", 0), ("a", "1", "key", 1)]
+        assert [(report.key, report.state) for report in history.reports("b", on_gap=str)] == [("3", "dead-lettered")]
 
     @rule("TR-34")
     def test_scan_continues_behind_each_cursor(self, history: DocumentHistory) -> None:

@@ -78,6 +78,7 @@ def run_all_operations(history: RedisHistory) -> None:
     history.complete(TRIGGER, "3", token="b")
     assert history.statistics() == {"completed": 2, "in_doubt": 1, "retrying": 1}
     assert history.size().ids == 4
+    assert [report.key for report in history.reports(state="parked", on_gap=str)] == ["4"]
     entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert entry.state is State.COMPLETED
@@ -428,3 +429,15 @@ def test_report_works_on_a_cluster(cluster: list[RedisServer], compact: str) -> 
         for key in ("1", "{2}"):
             history.complete("queue:///orders", key, source="key", token="a")
         assert [report.state for report in history.report("orders", ["1", "3", "{2}"])] == ["completed", "no record", "completed"]
+
+
+@pytest.mark.real
+def test_listing_reads_every_node_of_a_cluster(cluster: list[RedisServer]) -> None:
+    triggers = [f"trigger-{number}" for number in range(12)]
+    with RedisHistory.from_url(cluster_url(cluster), namespace="listing") as history:
+        for trigger in triggers:
+            history.complete(trigger, "1", token="a")
+        assert len({history._servers.pool(history._keys.mark(trigger)) for trigger in triggers}) > 1
+        assert [report.trigger for report in history.reports(on_gap=str)] == triggers
+        assert [report.trigger for report in history.reports("trigger-1", on_gap=str)] == ["trigger-1"]
+        assert [report.state for report in history.report("trigger-1", range(100))][:2] == ["no record", "completed"]

@@ -31,6 +31,8 @@ def drain():
 
 def check_history(history):
     """Check that the history has the fixture's entries, and that they can still be changed."""
+    listed = {report.key: report.state for report in history.reports("orders", on_gap=str)}
+    assert (listed["completed"], listed["processing"], listed["parked"]) == ("completed", "abandoned", "parked")
     assert history.lookup("orders", "completed").state is State.COMPLETED
     assert not history.claim("orders", "completed").claimed
     assert history.lookup("orders", "processing").state is State.PROCESSING

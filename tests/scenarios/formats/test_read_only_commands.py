@@ -43,6 +43,7 @@ def test_read_only_command_leaves_store_unchanged(unpack, capsys, version, comma
     ("command", "output"),
     [
         ("history stats", "completed"),
+        ("history list --state parked", "crashed"),
         ("history show completed --trigger orders", "completed"),
         ("in-doubt list", "crashed"),
         ("in-doubt show parked", "grüße"),

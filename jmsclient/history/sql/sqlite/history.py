@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import os
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -21,12 +21,14 @@ from jmsclient.history.entries import StoredEntry, apply, is_cautious
 from jmsclient.history.namespace_view import NamespaceView
 from jmsclient.history.paging import PagedHistory, ParkingClock
 from jmsclient.history.results import ParkedMessage
+from jmsclient.history.scans import EntryPage
 from jmsclient.history.size import HistorySize
 from jmsclient.history.sql.drivers import Driver, driver_of
 from jmsclient.history.sql.notices import SqlNoticeBoard
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.parked import SqlParkedIndex
 from jmsclient.history.sql.rows import COLUMNS, Key, RowWriter, from_row, list_namespaces
+from jmsclient.history.sql.scan import SqlScan
 from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.sqlite.connection import SqliteConnection
 from jmsclient.history.sql.statements import ADD, COPY, DELETE, SELECT, STATES, UNPARK
@@ -88,6 +90,10 @@ class SqliteHistory(PagedHistory):
             now = self._file.now()
             entries = list(map(lambda key: _read(connection, key, now), keys))  # noqa: C417  # no loop under a lock (IF-40)
         return [None if stored is None else stored.to_entry(now) for stored in entries]
+
+    def scan_entries(self, trigger: str | None, sources: Collection[str]) -> Iterator[EntryPage]:
+        reading = partial(_lend_driver, self._file.reading)
+        return SqlScan(self, "entries", reading, lambda _: self._file.now()).pages(trigger, sources)
 
     def purge_expired(self) -> int:
         with self._file.reading() as connection:
