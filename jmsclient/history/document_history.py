@@ -12,7 +12,7 @@ from jmsclient.history.commands import Claim, Command, Complete, Entry, Park, Re
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.decisions import decide_message
 from jmsclient.history.ids import stored_id
-from jmsclient.history.listing import Instant, Listing, Selection, log_gap
+from jmsclient.history.listing import Instant, KeySelection, Listing, log_gap
 from jmsclient.history.names import HistoryNames, find_entries, search_trigger
 from jmsclient.history.report import KeyReport, find_steps, key_text, report_keys
 from jmsclient.history.results import Claimed, ParkedMessage
@@ -71,7 +71,7 @@ class DocumentHistory(HistoryStore):
         """
         if not isinstance(trigger, str | None):
             raise ConfigurationError(f"trigger={trigger!r}: expected a trigger's name, or None for all triggers")
-        selection = Selection.of(since, before, state)
+        selection = KeySelection.of(since, before, state)
         return Listing(self, HistoryNames(self), trigger, selection, on_gap=on_gap or log_gap).reports()
 
     def lookup(self, trigger: str, id: str, *, source: str | None = None) -> Entry | None:  # noqa: A002

@@ -33,7 +33,7 @@ _HALF_MILLISECOND = 0.0005
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class KeySelection:
     """The keys to list. The period is in Unix time, and includes `since` but not `before`."""
 
     since: float
@@ -41,7 +41,7 @@ class Selection:
     states: frozenset[str]
 
     @classmethod
-    def of(cls, since: Instant | None, before: Instant | None, state: str | Iterable[str] | None) -> Selection:
+    def of(cls, since: Instant | None, before: Instant | None, state: str | Iterable[str] | None) -> KeySelection:
         """Convert the arguments of `DocumentHistory.reports`. Raises ConfigurationError."""
         start = -math.inf if since is None else _timestamp("since", since)
         end = math.inf if before is None else _timestamp("before", before)
@@ -79,7 +79,7 @@ class Listing:
         history: HistoryStore,
         names: HistoryNames,
         trigger: str | None,
-        selection: Selection,
+        selection: KeySelection,
         *,
         on_gap: Callable[[str], object],
         on_read: Callable[[int], object] = lambda count: None,
