@@ -382,10 +382,17 @@ def test_config_shows_the_history_alias(capsys):
 
 
 def test_explain_uses_the_projects_worker(capsys):
-    call_command("jmsclient", "explain")
+    call_command("jmsclient", "explain", "--all")
     printed = capsys.readouterr().out
     assert "History is down" in printed
     assert "ConnectionMiddleware" not in printed
+
+
+def test_history_list_reads_the_projects_history(capsys):
+    with DjangoHistory(namespace="listed") as history:
+        history.complete("orders", "17", token="a")
+    call_command("jmsclient", "history", "list", "--namespace", "listed", "--since", "1h")
+    assert capsys.readouterr().out.splitlines()[1].split()[:3] == ["orders", "17", "completed"]
 
 
 def test_logged_in_doubt_command_works_when_pasted(capsys):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -56,6 +56,10 @@ class Remedy:
     values: tuple[str, ...]
     advice: tuple[str, ...]
     text: str
+
+    def changes_any(self, settings: Container[str]) -> bool:
+        """Return whether the remedy gives one of these settings another value."""
+        return any(value.partition("=")[0] in settings for value in self.values)
 
 
 def remedies_for(subject: Subject, situation: Situation, mark: Mark) -> Iterator[Remedy]:

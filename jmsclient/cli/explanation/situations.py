@@ -7,6 +7,7 @@ from dataclasses import fields, replace
 from typing import NamedTuple
 
 from jmsclient.cli.explanation import fates
+from jmsclient.cli.explanation.batches import batch_size
 from jmsclient.cli.explanation.fates import Subject
 from jmsclient.cli.explanation.sentences import Consequence, Fate, Mark, Risk, Sentence, Statement, say
 from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, Topic
@@ -52,7 +53,7 @@ def _worker_killed(subject: Subject) -> Iterator[Statement]:
     yield Statement(Sentence.KILLED, fate)
     if trigger.same_transaction and subject.is_checked and fate.outcomes == (Consequence.RUNS_AGAIN,):
         yield say(Sentence.KILLED_IN_TRANSACTION)
-    if (size := max(trigger.batch, trigger.micro_batch)) > 1:
+    if (size := max(batch_size(subject).messages, trigger.micro_batch)) > 1:
         yield say(Sentence.KILLED_IN_GROUP, count=size)
     if _only_count_decides(subject):
         yield say(Sentence.KILLED_WITH_BUFFER)
