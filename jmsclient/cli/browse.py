@@ -30,9 +30,10 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
     Delayed and uncommitted messages, and those held by a consumer, are not shown. If a message cannot be read, the command
     reports it, continues with the next one, and exits with 1. ActiveMQ Classic shows only the first 400 messages
     (maxBrowsePageSize), and silently hides those beyond the queue's memory limit. That also affects depths and dead letter
-    searches.
+    searches. If the broker's limit on messages is reached, the command exits with 1.
     """
     exit_code = 0
+    gaps: list[str] = []
     destination = parse_destination(queue)
     with open_connection(url, "browse") as connection, explaining_loss(READ_IN_PART):
         destination = core_of(connection).destination_settings.resolve(destination)
@@ -40,7 +41,7 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
             echo(f"{display_name(destination)} was not found; see: {suggest('destinations list', 'url')}", err=True)
             return 0
         try:
-            for number, message in enumerate(browse_queue(connection, destination, warn, selector), 1):
+            for number, message in enumerate(browse_queue(connection, destination, gaps.append, selector), 1):
                 try:
                     write_line(format_beginning(message) if form == "text" else format_message(message, form))
                 except MessageFormatError as error:
@@ -51,4 +52,6 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
         except BrokenPipeError:
             discard_stdout()
             return _EXIT_FAILURE
-    return exit_code
+    for gap in gaps:
+        warn(gap)
+    return _EXIT_FAILURE if gaps else exit_code

@@ -38,30 +38,38 @@ TIMEOUT = 15.0
 @namespace_option
 @click.option("--once", is_flag=True, help="Print once and exit. This is the default if output is not a terminal.")
 @table_option
-def top(address: str | None, *, url: str | None, history: str | None, namespace: str, once: bool, form: str) -> None:
+def top(address: str | None, *, url: str | None, history: str | None, namespace: str, once: bool, form: str) -> int:
     """Show problems, destinations, triggers and workers, live, until Ctrl-C.
 
     ADDRESS is a console's port, HOST:PORT or URL (default: the http setting). Uses the first token in JMSCLIENT_HTTP_TOKENS, or
     prompts for one. Without a console, give --url and --history. That does not work with an embedded broker.
+
+    A single print exits with 1 if the broker, the history, the outbox or a worker could not be read.
     """
     has_url_flag = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
     address = address or (None if has_url_flag else read_settings()["http"])
     with _console_fetcher(address) if address else _direct_fetcher(url, history, namespace) as fetch:
+        overview = fetch()
+        is_live = form != "json" and not once and sys.stdout.isatty()
         if form == "json":
-            click.echo(json.dumps(fetch()))
+            click.echo(json.dumps(overview))
         else:
-            _show(fetch, once=once)
+            _show(overview, fetch, is_live=is_live)
+    return int(_lacks_a_source(overview) and not is_live)
 
 
-def _show(fetch: Callable[[], Json], *, once: bool) -> None:
+def _lacks_a_source(overview: Json) -> bool:
+    return bool(overview["workers_error"]) or any(overview[source]["error"] for source in ("destinations", "history", "outbox"))
+
+
+def _show(overview: Json, fetch: Callable[[], Json], *, is_live: bool) -> None:
     from rich.console import Console
     from rich.live import Live
 
     from jmsclient.cli.top_view import render_overview
 
-    overview = fetch()
     console = Console(width=None if sys.stdout.isatty() else PIPED_TABLE_WIDTH)
-    if once or not sys.stdout.isatty():
+    if not is_live:
         console.print(render_overview(overview))
         return
     with suppress(KeyboardInterrupt), Live(render_overview(overview), console=console, screen=True, auto_refresh=False) as live:

@@ -60,7 +60,7 @@ def trace(
     """Show the timeline of the message ID (its message id, uuid property or key).
 
     Journals supply the workers' steps, the broker the current location, and the history the outcome. Exits with 1 if there is no
-    record of the message, or if the connection is lost.
+    record of the message, or if a source could not be read to its end.
 
     The command browses every queue, or through a Java client the triggers' and error queues. To get from a
     message id to its key, it needs a journal, or the message must still be on the broker. With a history, a key shows only the
@@ -82,7 +82,7 @@ def trace(
         service.add_triggers(match_trigger(name, service.sources) for name in triggers)
         _read_journals(message_trace, journals, namespace)
         if url is not None:
-            with message_trace.querying("the broker"), open_connection(url, "trace") as connection, message_trace.noting_loss():
+            with message_trace.querying("the broker"), open_connection(url, "trace") as connection:
                 named = list(map(physical_destination, queues))
                 message_trace.query_broker(connection, named or _known_destinations(connection, message_trace, history, namespace))
         if store is not None and names is not None:
@@ -98,7 +98,7 @@ def trace(
         print_table(("time", "told by", "where", "what", "who", "details"), map(_cells, steps))
     else:
         echo(f"no record of {id} in the sources searched; if the handler's log line names a key, trace that", err=True)
-    return 0 if steps and not message_trace.is_interrupted else _EXIT_FAILURE
+    return 0 if steps and not message_trace.is_incomplete else _EXIT_FAILURE
 
 
 def _read_triggers(store: DocumentHistory, service: TracedService) -> HistoryNames:

@@ -101,7 +101,7 @@ def test_unreachable_broker_and_corrupt_lines_do_not_stop_trace(jmsclient: Comma
         for line in (f'{{"id": "{id_}", "ti', f'["{id_}"]', f'{{"id": "{id_}"}}', f'{{"message_ids": 5, "event": "{id_}"}}'):
             journal.write(f"{line}\n")
     result = jmsclient("trace", id_, *JOURNAL, "--url", "amqp://127.0.0.1:1?reconnect=no")
-    assert result.returncode == 0
+    assert result.returncode == 1
     assert "the broker gave incomplete results: " in result.stderr
     assert [line.split()[4] for line in result.stdout.splitlines()[2:]] == [
         "buffered",

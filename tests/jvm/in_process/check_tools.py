@@ -60,8 +60,9 @@ def test_saved_message_is_restored_and_traced_by_its_first_id(session, queue, cl
 def test_commands_see_a_long_queue_or_say_that_they_do_not(session, queue, cli):
     producer = session.create_producer(queue, persistent=False)
     producer.send_many([jmsclient.Message("tea", properties={"n": number}) for number in range(405)])
-    _, listed, warning = cli("browse", queue)
+    code, listed, warning = cli("browse", queue)
     is_partial = len(listed.split()) < 405
+    assert code == is_partial
     assert ("may have more" in warning) == is_partial
     assert ("may have more" in cli("browse", queue, "--selector", "n = 404")[2]) == is_partial
     assert ("searched part" in cli("dead-letters", "show", "none", "--queue", queue)[2]) == is_partial
