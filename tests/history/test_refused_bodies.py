@@ -2,11 +2,12 @@
 
 from dataclasses import dataclass
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from jmsclient import AcknowledgeMode, Delivery, Message, TriggerOptions, Worker, connect
-from jmsclient.errors import MessageFormatError
+from jmsclient.errors import HistoryUnavailableError, MessageFormatError
 from jmsclient.history import Claim, HistoryTransaction, Release, State
 from jmsclient.history.commands import INVALID_BODY, Reply
 from jmsclient.trigger.policies.unused_keys import _may_hide_own_run
@@ -217,3 +218,58 @@ def test_redelivery_takes_no_key_that_it_may_have_taken_before_a_data_loss(count
     )
     item = SimpleNamespace(arrival=SimpleNamespace(delivery_count=count))
     assert _may_hide_own_run(context, item, Reply(done=False, cautious=True), entry) is not is_taken
+
+
+PARSED_FARE = TriggerOptions(body_check=lambda message: str(int(message.body["fare"])))
+
+
+def letter_reasons(desk):
+    with desk.connection.create_session() as session:
+        return [letter.properties["JMS_jmsclient_reason"] for letter in session.create_browser("failed")]
+
+
+@on_every_store
+def test_body_that_body_check_cannot_parse_is_recorded_as_invalid(desk, caplog):
+    desk.run(INVALID, handler=desk.lenient, options=PARSED_FARE, retry=2)
+    [report] = desk.history.reports(on_gap=str)
+    assert (report.key, report.state, report.reason) == ("17", "dead-lettered", INVALID_BODY)
+    assert letter_reasons(desk) == [INVALID_BODY]
+    assert "body_check raised ValueError" in caplog.text
+    assert [words for words in ("Traceback", "Retry(") if words in caplog.text] == []
+
+    desk.run(OTHER_INVALID, VALID, VALID, options=PARSED_FARE)
+    assert desk.outcome() == ([12], 2, [])
+
+
+@pytest.mark.parametrize("state", [State.COMPLETED, State.RETRYING])
+def test_body_that_body_check_cannot_parse_leaves_a_used_key_alone(desk, state):
+    desk.history.claim("t", "17", source="key", token="first")
+    if state is State.COMPLETED:
+        desk.history.complete("t", "17", source="key", token="first")
+    else:
+        desk.history.release("t", "17", source="key", token="first", to=state)
+    desk.run(INVALID, handler=desk.lenient, options=PARSED_FARE, in_doubt="run")
+    entry = desk.history.lookup("t", "17")
+    assert (entry.state, entry.token, desk.outcome()) == (state, "first", ([], 1, []))
+
+
+@pytest.mark.parametrize("requeues", [1, 2])
+def test_dead_letter_of_body_check_runs_once_the_function_accepts_it(desk, requeues):
+    desk.connection.send("in", INVALID)
+    for _ in range(requeues):
+        desk.run(options=PARSED_FARE)
+        desk.requeue_first()
+    desk.run(handler=desk.lenient, options=TriggerOptions(body_check=lambda message: str(message.body["fare"])))
+    assert desk.outcome() == (["abc"], 0, [])
+
+
+@pytest.mark.parametrize("desk", ["memory"], indirect=True)
+def test_body_that_body_check_cannot_parse_does_not_run_during_an_outage(desk, monkeypatch):
+    monkeypatch.setattr(desk.history, "exchange", Mock(side_effect=HistoryUnavailableError("it is down")))
+    desk.run(INVALID, handler=desk.lenient, options=PARSED_FARE, history_unavailable="run")
+    assert (desk.fares, letter_reasons(desk)) == ([], [INVALID_BODY])
+
+
+def test_log_names_the_triggers_policy_although_the_message_is_parked(desk, caplog):
+    desk.run(INVALID, VALID, handler=desk.failing, in_doubt="run")
+    assert "Policy: run, but in this case the message is parked." in caplog.text
