@@ -268,8 +268,9 @@ def test_join_arguments_are_validated_at_declaration() -> None:
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("kind", ["and", "xor"])
+@pytest.mark.parametrize("edit", ["", " with an operator's correction"], ids=["unchanged", "edited"])
 def test_dead_lettered_set_runs_once_when_members_are_requeued(
-    backend: ScriptedBackend, history: DocumentHistory, kind: Any
+    backend: ScriptedBackend, history: DocumentHistory, kind: Any, edit: str
 ) -> None:
     ran: list[list[str]] = []
     broken = True
@@ -304,7 +305,7 @@ def test_dead_lettered_set_runs_once_when_members_are_requeued(
         dead = sorted(backend.waiting(errors), key=lambda letter: str(letter.properties()["uuid"]))
         assert [letter.properties()[ORIGINAL_DESTINATION] for letter in dead] == [A, B][:size]
         broken = False
-        copies = [Message(str(letter.body()), properties=dict(letter.properties())) for letter in dead]
+        copies = [Message(f"{letter.body()}{edit}", properties=dict(letter.properties())) for letter in dead]
         for message, destination in zip(copies, (A, B), strict=False):
             backend.deliver(destination, [message])
         wait_until(lambda: len(ran) == 2)
