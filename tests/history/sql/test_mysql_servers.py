@@ -14,7 +14,7 @@ import pytest
 from jmsclient import Delivery, Worker
 from jmsclient.errors import HistorySetupError, HistoryUnavailableError
 from jmsclient.history import Claim, HistoryTransaction, open_history
-from jmsclient.history.commands import Park
+from jmsclient.history.commands import Park, Replace
 from jmsclient.history.sql import failover
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.mysql import url as urls
@@ -69,6 +69,14 @@ def book_orders(url, events):
 )
 def test_server_setting_stops_neither_the_history_nor_the_relay(url, events, setting):
     book_orders(f"{url}?init_command={quote(f'SET {setting}')}", events)
+
+
+def test_records_are_written_in_mariadbs_oracle_mode(url):
+    setting = quote("SET @unused = 0 /*M! , sql_mode = 'ORACLE' */")
+    with open_history(f"{url}?init_command={setting}") as history:
+        for token, expected in (("first", None), ("second", "first")):
+            command = Replace(trigger=ORDERS, id="17", source="steps", token=token, expected=expected, value=b"ledger")
+            assert history.exchange([command])[0].done
 
 
 def rewrite_statements(monkeypatch, old, new):
