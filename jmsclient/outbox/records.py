@@ -22,7 +22,7 @@ from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import build_content, with_overrides
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 from jmsclient.message.commit_groups import commit_group
-from jmsclient.message.envelope import EnvelopeContent, decode, encode
+from jmsclient.message.envelope import EnvelopeContent, decode, encode, replace_expiry
 from jmsclient.outbox.brokers import with_brokers, without_brokers
 from jmsclient.transport.contract import Peer
 
@@ -41,6 +41,8 @@ _ROUTE_PREFIX = b"to "
 The route is not a header, because older relays would ignore a new header and send the message to the wrong queue manager. Older
 relays cannot decode this line, so they mark the message as refused instead.
 """
+_MIN_TIME_TO_LIVE = 0.001
+"""The least that a message has left when it is sent, because a broker takes 0 ms for no expiry."""
 _SEND_OPTIONS = ("persistent", "priority", "time_to_live", "delivery_delay")
 _HEADERS = ("properties", "correlation_id", "reply_to", "type", "content_type", "content_encoding")
 
@@ -58,7 +60,7 @@ class MessageOptions(TypedDict, total=False):
     persistent: bool | None
     priority: int | None
     time_to_live: Duration | None
-    """The time to live in seconds, counted from when the relay sends the message, and so from after any delay."""
+    """The time to live in seconds, counted from this call, or from the end of the delay. The relay deletes an expired message."""
     delivery_delay: Duration | None
     """The delivery delay in seconds, counted from when the message is stored. The relay keeps the message until then."""
 
@@ -82,9 +84,23 @@ def to_record(
     With `store_delays`, the delivery time moves from the message to the record. A relay whose clock is behind then cannot ask the
     broker for the rest of the delay, which the broker might refuse. `brokers` has the addresses of the message's broker, if known.
     """
+    expires_at = None if content.expiration is None else _end_of_life(content)
     if store_delays and (due := content.delivery_time) is not None:
         content.delivery_time = None
-        return DelayedOutgoing.of(to_record(destination, content, key, brokers=brokers), min(due, LATEST_DUE))
+        return DelayedOutgoing.of(_record(destination, content, key, brokers, expires_at), min(due, LATEST_DUE))
+    return _record(destination, content, key, brokers, expires_at)
+
+
+def _end_of_life(content: PlainContent) -> float:
+    """Return the Unix time at which a message expires, if its time to live begins after its delay."""
+    assert content.expiration is not None
+    assert content.timestamp is not None
+    return content.expiration + (0.0 if content.delivery_time is None else content.delivery_time - content.timestamp)
+
+
+def _record(
+    destination: Destination, content: PlainContent, key: object, brokers: Sequence[str], expires_at: float | None
+) -> Outgoing:
     assert content.message_id is not None
     content.add_properties({"uuid": content.message_id.removeprefix("ID:")})
     if (tracer := instruments.tracer) is not None:
@@ -94,7 +110,8 @@ def to_record(
     if brokers:  # the route is always stored, because an older relay would take the whole name for the destination
         queue, implies_route = with_brokers(queue, brokers), False
     prefix = b"" if implies_route else b"%b%b\n" % (_ROUTE_PREFIX, destination.route.encode())
-    return Outgoing(queue, "" if key is None else _stored_key(str(key)), prefix + encode(content))
+    envelope = encode(content) if expires_at is None else replace_expiry(encode(content), expires_at)
+    return Outgoing(queue, "" if key is None else _stored_key(str(key)), prefix + envelope)
 
 
 def _ordered_queue(destination: Destination) -> tuple[str, bool]:
@@ -151,6 +168,26 @@ def redirected(envelope: bytes, target: Destination) -> bytes:
     return b"%b%b\n%b" % (_ROUTE_PREFIX, target.route.encode(), encode(content))
 
 
+def expiry_of(envelope: bytes) -> float | None:
+    """Return the Unix time at which a stored message expires. Return None if its time to live, if any, begins when it is sent."""
+    if b'"expires_at"' in envelope:
+        with suppress(MessageFormatError):  # the send reports the error
+            return read(envelope).expires_at
+    return None
+
+
+def without_expiry(envelope: bytes) -> bytes:
+    """Return a stored message whose time to live begins when it is sent. Raises MessageFormatError."""
+    start = envelope.find(b"\n") + 1 if envelope.startswith(_ROUTE_PREFIX) else 0
+    return envelope[:start] + replace_expiry(envelope[start:], None)
+
+
+def split_expired(rows: list[OutboxRow], now: float) -> tuple[list[OutboxRow], list[OutboxRow]]:
+    """Return the rows that can still be sent at the Unix time `now`, and the expired ones."""
+    expired = {row.position: row for row in rows if (end := expiry_of(row.envelope)) is not None and end <= now}
+    return [row for row in rows if row.position not in expired] if expired else rows, list(expired.values())
+
+
 def read(envelope: bytes) -> EnvelopeContent:
     """Decode a stored message. Raises MessageFormatError."""
     return decode(envelope.partition(b"\n")[2] if envelope.startswith(_ROUTE_PREFIX) else envelope)
@@ -197,9 +234,12 @@ def uuid_search(uuid: str | UUID) -> EnvelopeSearch:
 
 
 def from_record(envelope: bytes, now: float) -> PlainContent:
-    """Decode a message for sending. Its time to live starts at the wall-clock time `now`. Raises MessageFormatError."""
-    content = read(envelope).plain()
-    if content.expiration and content.timestamp:
+    """Decode a message for sending. It gets the time to live that is left at the Unix time `now`. Raises MessageFormatError."""
+    stored = read(envelope)
+    content = stored.plain()
+    if content.expiration and (expires_at := stored.expires_at) is not None:
+        content.expiration = max(expires_at, now + _MIN_TIME_TO_LIVE)
+    elif content.expiration and content.timestamp:  # an operator has retried it, or a release up to 0.19.0 has stored it
         content.expiration += now - content.timestamp
     content.timestamp = now  # backends compute the remaining time to live and delay from the timestamp
     if type(content.content_type) is str:

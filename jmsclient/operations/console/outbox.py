@@ -16,7 +16,14 @@ from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey, digest
 from jmsclient.operations.console.polled_query import MAX_TTL, MIN_TTL
 from jmsclient.operations.console.text import Json, as_text, short_name
-from jmsclient.operations.refused_messages import Refusal, oldest_refusal_time, redirect, refusals_in, release_followers
+from jmsclient.operations.refused_messages import (
+    Refusal,
+    oldest_refusal_time,
+    redirect,
+    refusals_in,
+    release_followers,
+    restart_times_to_live,
+)
 from jmsclient.outbox.brokers import brokers_of, without_brokers
 from jmsclient.worker.stranded_messages import by_trigger_and_broker, describe_stranded, is_stranded, relaying_workers
 
@@ -155,6 +162,8 @@ def resolve_refusals(
 ) -> Iterator[tuple[MessageKey, ActionResult]]:
     """Retry or drop those of the messages that are still refused. Yield the result of each."""
     selected = {key: refusal for key, refusal in refusals_by_key(deployment).items() if key in keys}
+    if retry:
+        restart_times_to_live(selected.values())
     unreadable = {refusal for refusal, held in redirect(selected.values(), target) if held is None} if target else set()
     resolved = []
     for key, refusal in selected.items():
