@@ -10,6 +10,7 @@ import gc
 import os
 import shutil
 import signal
+import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from hypothesis import HealthCheck, settings
 
 from jmsclient.events import Event, logger_of, subscribe
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
+from jmsclient.worker.local_histories import TEST_FOLDER_VARIABLE
 from tests.support.brokers.fixtures import *  # noqa: F403  fixtures for all tests
 from tests.support.environment import bypass_proxies_for_local_servers, needs_lua, unavailable
 from tests.support.hang_watchdog import (  # noqa: F401  hooks
@@ -44,6 +46,9 @@ if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is signal.SIG_I
 # Workers in tests must not connect to a broker or history that is configured in the developer's environment.
 for variable in (*VARIABLES.values(), CONFIG_VARIABLE):
     os.environ.pop(variable, None)
+
+# The temporary folder is often in memory, or on a container's own file system, where a worker would refuse a SQLite history.
+os.environ[TEST_FOLDER_VARIABLE] = os.path.realpath(tempfile.gettempdir())
 
 bypass_proxies_for_local_servers()
 

@@ -19,6 +19,7 @@ class EmbeddedBackend(Backend):
 
     schemes = ("embedded",)
     reconnect_by_default = False
+    has_server = False
 
     def connect(self, endpoint: Endpoint, listener: TransportListener, *, deadline: float | None) -> Transport:
         def open_local() -> EmbeddedTransport:

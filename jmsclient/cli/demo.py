@@ -315,7 +315,7 @@ def run_demo(*, seed: int | None, broker: str | None, history_url: str | None, k
         folder.mkdir(parents=True, exist_ok=True)
         if any(folder.iterdir()):
             raise ConfigurationError(f"--keep {folder}: expected an empty or new folder; give another one")
-        url = history_url or f"sqlite:{folder / 'history.db'}"
+        url = history_url or f"sqlite:{folder / 'history.db'}?may_forget=yes"  # the folder is temporary
         namespace = f"demo-{seed}-{os.getpid()}"
         endpoints = DemoEndpoints.choose(broker, folder, namespace)
         setup = f"broker {without_secrets(endpoints.url).partition(':')[0]}:, history {without_secrets(url).partition(':')[0]}:"

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 import click
 
 from jmsclient.cli.connection import EFFECT_UNKNOWN, READ_IN_PART, explaining_loss, open_connection, url_option
-from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option
-from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
+from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option, warn
+from jmsclient.cli.setting_options import history_option, namespace_option
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.jms.receiving.consumer_factory import checked_name, checked_topic
 from jmsclient.settings import read_settings
 from jmsclient.transport.subscriptions import client_id_of, name_on_broker, without_suffix
@@ -63,11 +64,24 @@ def list_subscriptions(name: str | None, client_id: str | None, url: str | None,
 @click.option("--client-id", metavar="ID", help="The worker's client id, if it has one. Default: the setting client_id.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @url_option
-def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id: str | None, yes: bool, url: str | None) -> None:
+@history_option
+@namespace_option
+def unsubscribe(
+    name: str,
+    *,
+    topic: str | None,
+    selector: str | None,
+    client_id: str | None,
+    yes: bool,
+    url: str | None,
+    history: str | None,
+    namespace: str,
+) -> None:
     """Delete subscription NAME and its waiting messages. Stop its workers first.
 
     On Java providers and ActiveMQ Classic, a trigger's subscription has a suffix that stands for its topic and selector. Give
-    those, or the full name that the worker logs at startup.
+    those, or the full name that the worker logs at startup. With the worker's history, the trigger can then start with another
+    topic or selector.
     """
     checked_name(name)
     if client_id is None:
@@ -87,11 +101,29 @@ def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id
         except InvalidDestinationError as error:
             if capabilities.verifies_subscriptions:
                 raise
+            if _forget_name(name, history, namespace):
+                echo(f"subscription {name!r} was not found on the broker, and the history has now forgotten it")
+                return
             raise InvalidDestinationError(
                 f"{error}; for a trigger's subscription, give its --topic topic:///NAME, its --selector if it has one, "
                 "and --client-id if its worker has one"
             ) from error
     echo(f"subscription {name!r} was deleted")
+    if not capabilities.verifies_subscriptions:
+        _forget_name(name, history, namespace)
+
+
+def _forget_name(name: str, url: str | None, namespace: str) -> bool:
+    """Remove a deleted subscription from the history, if there is one. Return whether the history knew it."""
+    from jmsclient.cli.in_doubt import open_store
+    from jmsclient.worker.subscription_records import forget_broker_name
+
+    try:
+        with suppress(ConfigurationError), open_store(url, namespace) as history:  # without a history, no trigger has recorded it
+            return history.notices is not None and forget_broker_name(history.notices, name)
+    except HistoryUnavailableError as error:
+        warn(f"{error}; repeat this command before the trigger starts with another topic or selector")
+    return False
 
 
 def _find(connection: Connection, name: str | None) -> list[SubscriptionInfo]:

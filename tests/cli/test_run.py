@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from jmsclient import connect
+from tests.support.docs import block_of
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ def send(jmsclient: CommandLine, body: str, *options: str) -> None:
 @pytest.mark.slow
 def test_readme_worker_books_each_order_once_and_shows_a_price(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", readme_worker())
+    jmsclient.write("jmsclient.toml", block_of("README.md", "jmsclient.toml"))
     for number in (17, 18, 17):
         send(jmsclient, json.dumps({"id": number}))
     # An unbuffered `print` writes its newline separately, so a log line could come before it.

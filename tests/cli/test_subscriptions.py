@@ -1,6 +1,5 @@
 """`jmsclient subscriptions`, and the subscriptions of triggers on each broker."""
 
-import logging
 import secrets
 from contextlib import contextmanager
 
@@ -166,14 +165,16 @@ def test_standby_takes_over_an_unshared_subscription(shop, transacted):
 
 
 @on("classic")
-def test_changed_selector_leaves_an_unverifiable_subscription_alone(shop, caplog):
+def test_changed_selector_is_refused_until_an_unverifiable_subscription_is_deleted(shop):
     shop.subscribe(shop.billing)
     shop.publish("1")
-    shop.subscribe(shop.billing, selector="region = 'US'")
-    (warning,) = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    with pytest.raises(ConfigurationError, match="would never be handled") as refusal:
+        shop.subscribe(shop.billing, selector="region = 'US'")
     with shop.worker(shop.billing), shop.expecting((shop.billing, "1")):
         pass
-    shop.run(*warning.partition("then run: jmsclient ")[2].split(), "--yes")
+    command = str(refusal.value).rpartition(": jmsclient ")[2].split()
+    shop.run(*command, "--yes", "--history", shop.history, "--namespace", shop.billing)
+    shop.subscribe(shop.billing, selector="region = 'US'")
     assert "give its --topic topic:///NAME" in shop.run("subscriptions", "unsubscribe", shop.billing, "--yes", code=2)
     shop.run("subscriptions", "unsubscribe", shop.billing, "--topic", shop.topic, "--selector", "region = 'US'", "--yes")
 

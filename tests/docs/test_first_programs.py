@@ -60,7 +60,7 @@ def test_history_remembers_an_order_for_seven_days(jms: Jms) -> None:
     app = load_block("docs/howto/history.md", "app.py", Path.cwd())
     booked, totals = [], []
     app.print = lambda text, flush: booked.append(text)
-    jms.run(app.worker)
+    jms.run(app.worker, history="memory:")
     for days in (0, 6, 2):
         jms.clock.advance(days * DAY)
         jms.send("orders", {"id": 17})

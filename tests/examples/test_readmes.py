@@ -76,8 +76,9 @@ def test_top_readme(follow):
     with follow(".") as shell:
         shell.take("make demo")  # see the test above
         shell.take("make test")  # .ci/run calls it for the newest Python, in an environment of its own
-        (shell.directory / "app.py").write_text(block_of("README.md", "app.py"))
-        shell.run("pip install", "export", "jmsclient send orders")
+        for name in ("app.py", "jmsclient.toml"):
+            (shell.directory / name).write_text(block_of("README.md", name))
+        shell.run("pip install", "jmsclient send orders")
         (worker := shell.start("jmsclient run")).wait_for("booking order 17")
         shell.run("jmsclient send prices")
         worker.wait_for("price 450")

@@ -1,14 +1,14 @@
-"""The warnings for a trigger whose subscription changes on a broker that cannot report a subscription's definition."""
+"""The refusals and warnings for a trigger whose subscription changes on a broker that cannot report a subscription's definition."""
 
 from dataclasses import replace
 
 import pytest
 
-from jmsclient import Worker
+from jmsclient import ConfigurationError, Worker
 from jmsclient.history import open_history
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.trigger.subscription import log_subscriptions
-from jmsclient.worker.subscription_records import record_subscriptions
+from jmsclient.worker.subscription_records import forget_broker_name, record_broker_names, record_subscriptions
 
 CAPABILITIES = replace(
     DEFAULT_CAPABILITIES, topics=True, durable_subscriptions=True, shared_subscriptions=True, verifies_subscriptions=False
@@ -22,23 +22,35 @@ def start(history, client_id=None, **settings):
     with worker:
         declaration = replace(worker.triggers["prices"].declaration, history=history)
     record_subscriptions(declaration, CAPABILITIES, worker="default", has_default_name=False, client_id=client_id)
+    record_broker_names(declaration, CAPABILITIES)
     log_subscriptions(declaration, CAPABILITIES)
+
+
+@pytest.fixture
+def history(tmp_path):
+    with open_history(f"sqlite:{tmp_path}/history.db") as history:
+        yield history
 
 
 @pytest.mark.parametrize(
     ("before", "after", "cause"),
-    [
-        ({}, {"adopt": "shared"}, "adopt was added to"),
-        ({"adopt": "shared"}, {}, "adopt was removed from"),
-        ({}, {"selector": "a = 1"}, "the topic or selector of"),
-    ],
+    [({"adopt": "shared"}, {}, "adopt was removed from"), ({}, {"selector": "a = 1"}, "the topic or selector has changed in")],
 )
-def test_warning_names_what_has_changed(caplog, tmp_path, before, after, cause):
-    with open_history(f"sqlite:{tmp_path}/history.db") as history:
+def test_change_that_would_strand_a_backlog_is_refused_until_the_subscription_is_deleted(history, before, after, cause):
+    start(history, **before)
+    for _ in range(2):
+        with pytest.raises(ConfigurationError, match=f"{cause} subscription 'billing'") as refusal:
+            start(history, **after)
         start(history, **before)
-        start(history, **after)
+    assert forget_broker_name(history.notices, str(refusal.value).rpartition(" ")[2])
+    start(history, **after)
+
+
+def test_added_adopt_is_a_warning(caplog, history):
+    start(history)
+    start(history, adopt="shared")
     (text,) = [record.getMessage() for record in caplog.records if record.event == "subscription_changed"]
-    assert f"{cause} subscription 'billing'" in text
+    assert "adopt was added to subscription 'billing'" in text
 
 
 def test_adoption_that_cannot_be_checked_is_a_warning_with_the_selector(caplog):
@@ -48,9 +60,7 @@ def test_adoption_that_cannot_be_checked_is_a_warning_with_the_selector(caplog):
 
 
 @pytest.mark.parametrize(("client_id", "ending"), [(None, "unsubscribe billing"), ("one", "unsubscribe billing --client-id one")])
-def test_suggested_command_names_the_client_id(caplog, tmp_path, client_id, ending):
-    with open_history(f"sqlite:{tmp_path}/history.db") as history:
-        start(history, client_id, adopt="shared")
+def test_suggested_command_names_the_client_id(history, client_id, ending):
+    start(history, client_id, adopt="shared")
+    with pytest.raises(ConfigurationError, match=f"{ending}$"):
         start(history, client_id)
-    (text,) = [record.getMessage() for record in caplog.records if record.event == "subscription_changed"]
-    assert text.endswith(ending)

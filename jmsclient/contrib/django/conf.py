@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from django.conf import settings
 
 from jmsclient import ConfigurationError, WorkerOptions
+from jmsclient.history.local_urls import local_address, scheme_of
 from jmsclient.urls.objects import url_text
 
 _TYPES: dict[str, tuple[type, ...]] = {
@@ -54,6 +55,4 @@ def project_settings() -> ProjectSettings:
 
 def history_alias(history: object) -> str | None:
     """Return the database alias of a `django:ALIAS` URL, or None for any other history."""
-    if isinstance(history, str) and history.lower().startswith("django:"):
-        return history.partition(":")[2] or "default"
-    return None
+    return (local_address(str(history)).name or "default") if scheme_of(history) == "django" else None

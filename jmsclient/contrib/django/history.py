@@ -14,6 +14,7 @@ from jmsclient.contrib.django.database import DjangoDatabase
 from jmsclient.contrib.django.routing import watching_other_databases
 from jmsclient.history import HistoryTransaction, SqlHistory
 from jmsclient.history.contract import Completions
+from jmsclient.history.local_urls import local_address
 
 
 class DjangoHistory(SqlHistory):
@@ -21,7 +22,7 @@ class DjangoHistory(SqlHistory):
 
     Args:
         using: The alias of a migrated PostgreSQL, MySQL, MariaDB or SQLite database.
-        **options: `namespace` and `operation_timeout`, as for `SqlHistory`.
+        **options: `namespace`, `may_forget` and `operation_timeout`, as for `SqlHistory`.
 
     Raises:
         ConfigurationError: The alias is unknown, or the database is unsupported.
@@ -43,6 +44,6 @@ class DjangoHistory(SqlHistory):
 def from_url(url: str, **options: Any) -> DjangoHistory:
     """Open a `django:ALIAS` URL for `open_history`."""
     try:
-        return DjangoHistory(history_alias(url) or "default", **options)
+        return DjangoHistory(history_alias(url) or "default", may_forget=local_address(url).may_forget, **options)
     except ImproperlyConfigured as error:
         raise ConfigurationError(f"a django: history needs the project's settings; use manage.py jmsclient ({error})") from error

@@ -52,6 +52,7 @@ class ScriptedBackend(Backend):
 
     __test__ = False
     reconnect_by_default = False
+    has_server = False
     error_destination = ERROR_DESTINATION
     """The destination of rejected messages if the capability `reject` is "dead_letter"."""
 

@@ -85,6 +85,22 @@ def subscription_that_compares_properties_keeps_its_backlog_or_is_refused(stage)
 
 
 @scene
+def subscription_with_a_changed_selector_is_refused_and_keeps_its_backlog(stage):
+    stage.require("selectors")
+    topic, name = stage.subscription()
+    selector = "region = 'EU'"
+    with stage.worker(ignore, topic, selector=selector, subscription=name):
+        pass
+    send_regions(stage, {"EU": "EU"}, to=topic)
+    outcome = "refused"
+    with suppress(ConfigurationError), stage.worker(ignore, topic, selector="region IN ('EU', 'UK')", subscription=name):
+        outcome = "started"
+    runs = runs_of(stage, selector, topic, subscription=name)
+    stage.unsubscribe(selector)
+    expect("the changed worker, and the old one's runs", (outcome, runs), ("refused", ["EU"]))
+
+
+@scene
 def subscription_with_a_bare_negation_works_or_is_refused(stage):
     stage.require("selectors")
     topic, name = stage.subscription()

@@ -106,7 +106,7 @@ def wildcard_destination_holds_up_no_other_message(stage, **settings):
     if stage.target.topic is None:
         raise NotApplicable("TOPIC")
     wildcard = Topic(f"{stage.namespace}.*")
-    history_url = f"sqlite:{stage.folder / 'refusals.db'}"  # the target's history would keep a refused message
+    history_url = f"sqlite:{stage.folder / 'refusals.db'}?may_forget=yes"  # the target's history would keep a refused message
     shipped, dead_letters = [], []
 
     def route(order: str, delivery: Delivery):
@@ -164,7 +164,8 @@ def outbox_keeps_the_messages_for_another_broker(stage):
     def book(order: str, delivery: Delivery):
         delivery.send(stage.output, order)
 
-    history_url = f"sqlite:{stage.folder / 'brokers.db'}"  # the target's history would keep the other broker's message
+    # The target's history would keep the other broker's message.
+    history_url = f"sqlite:{stage.folder / 'brokers.db'}?may_forget=yes"
     output = parse_destination(stage.output)
     foreign = to_record(output, new_content(output, "foreign", {}), None, brokers=["elsewhere:1"])
     with open_history(history_url, namespace=stage.namespace) as history:

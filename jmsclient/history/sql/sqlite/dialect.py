@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import sqlite3
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 from jmsclient.history.commands import Claim, Complete, Reply
@@ -44,8 +45,9 @@ class SqliteDialect(Dialect[Driver]):
     def missing(self, driver: Driver, names: Sequence[str]) -> bool:
         return not {name for (name,) in driver.execute("SELECT name FROM sqlite_master").rows}.issuperset(names)
 
-    def is_in_memory(self, driver: Driver) -> bool:
-        return not driver.execute("PRAGMA database_list").rows[0][2]
+    def file_of(self, driver: Driver) -> Path | None:
+        name = driver.execute("PRAGMA database_list").rows[0][2]
+        return Path(name) if name else None
 
     def begin_handler(self, driver: Driver, label: str) -> bool:
         driver.execute(SET_SAVEPOINT)

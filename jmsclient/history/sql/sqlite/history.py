@@ -49,7 +49,7 @@ class SqliteHistory(PagedHistory):
     """A `DocumentHistory` in its own SQLite file. It is safe to use from several threads and processes, and after a fork.
 
     `clock` is the machine's boot clock. The constructor raises StoreError or StoreFormatError if the file is unusable, and leaves
-    the file unchanged.
+    the file unchanged. With `may_forget`, a worker accepts a file on a container's own file system or in memory.
     """
 
     durable = True
@@ -60,12 +60,15 @@ class SqliteHistory(PagedHistory):
         path: str | Path,
         *,
         namespace: str | None = None,
+        may_forget: bool = False,
         clock: BootClock | None = None,
         operation_timeout: Duration = OPERATION_TIMEOUT,
     ) -> None:
         namespace = self._set_namespace(namespace)
+        self._set_may_forget(may_forget)
         # Resolve symbolic links, because SQLite keeps its write-ahead log next to the real file.
         self._file = file = SqliteConnection(Path(os.path.realpath(path)), clock or BootClock(), to_seconds(operation_timeout))
+        self.file = file.path
         self.display_url = f"sqlite:{file.path}"
         self.outbox: SqlOutbox
         self.notices, self.outbox = self._notices_and_outbox(namespace)
