@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -104,7 +105,7 @@ def _do_nothing() -> None:
 
 @dataclass(slots=True)  # not frozen, because that doubles the cost of creating an instance for every call
 class Sent:
-    """A pending call to the store. Call either `replies` or `abandon`, once."""
+    """A pending call to the store. Call only one of its functions, once."""
 
     replies: Callable[[], list[list[Reply]]]
     """A function that waits for the call and returns a list of replies per `CommandBatch`.
@@ -113,3 +114,8 @@ class Sent:
     """
     abandon: Callable[[], None] = _do_nothing
     """A function that stops waiting for the call and returns at once. The outcome of the commands stays unknown."""
+    early_replies: Callable[[], tuple[list[list[Reply]], Future[None] | None]] | None = None
+    """A function like `replies` that does not wait until a replica has the outbox messages, or None if the store has none.
+
+    It also returns the future of that wait, if there is one. The future fails if the completions have to be sent again.
+    """

@@ -5,12 +5,13 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 import pytest
+import redis
 
 from jmsclient.history import open_history
-from jmsclient.history.commands import CommandBatch, Complete, Outgoing
+from jmsclient.history.commands import CommandBatch, Complete, Outgoing, Park
 from jmsclient.history.redis import replica_wait
 from tests.support.servers.redis import retry_until
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.rule("TR-51")]
 _numbers = count()
@@ -98,3 +99,37 @@ def test_replica_that_stays_far_behind_has_not_caught_up(monkeypatch):
     lag = replica_wait._Lag(100)
     offsets = [(200, 50), (300, 150), (400, 250), (500, 450)]
     assert [lag.has_ended(replica_wait.Replication(b"id", *pair)) for pair in offsets] == [False, False, False, True]
+
+
+def test_early_replies_leave_the_wait_to_the_background(primary, replica, history, monkeypatch):
+    monkeypatch.setattr(history._replica_wait, "_seconds", 1.5)
+    replica.pause()
+    [[reply]], replication = history.begin([CommandBatch.of(completion())]).early_replies()
+    assert (reply.done, replication.done()) == (True, False)
+    replica.resume()
+    assert (replication.result(TIMEOUT), waits(primary)) == (None, 1)
+
+
+def test_wait_on_another_master_fails(replica, history):
+    earlier_master = replica_wait.Replication(b"0" * 40, 1, 1)
+    with pytest.raises(redis.ConnectionError, match="another server has become the master"):
+        history._replica_wait.wait("jmsclient:mark", earlier_master, despite_lag=False)
+
+
+def test_parked_message_waits_if_only_the_client_may_call_info(start_redis, monkeypatch, tmp_path):
+    (tmp_path / "rename.conf").write_text("rename-command INFO NEWS")
+    primary = start_redis("--repl-diskless-sync-delay", "0", "--include", str(tmp_path / "rename.conf"))
+    start_redis("--replicaof", f"127.0.0.1 {primary.port}")
+    retry_until(lambda: b"state=online" in primary.execute("NEWS", "replication"))
+    with open_history(primary.url) as history:
+        execute, sent = history._connections.execute, []
+
+        def rename(pool, requests):
+            sent.extend(request[0] for request in requests)
+            return execute(pool, [("NEWS", *request[1:]) if request[0] == "INFO" else request for request in requests])
+
+        monkeypatch.setattr(history._connections, "execute", rename)
+        store(history)
+        assert "WAIT" not in sent
+        history.exchange([Park(trigger="orders", id="17", token="t", envelope=b"copy", reason="timeout")])
+        assert sent.count("WAIT") == 1
