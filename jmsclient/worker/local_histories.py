@@ -38,7 +38,7 @@ def _belongs_to_test(file: Path) -> bool:
     return bool(folder and file.is_relative_to(folder))
 
 
-def check_code_hides_no_history(url: object, environment: LayeredSettings) -> None:
+def check_code_hides_no_history(url: object, environment: LayeredSettings, namespace: str) -> None:
     """Refuse a worker's `sqlite:` or `memory:` URL if the environment names another history."""
     scheme = scheme_of(url)
     if scheme not in ("sqlite", "memory") or "history" not in environment:
@@ -49,7 +49,8 @@ def check_code_hides_no_history(url: object, environment: LayeredSettings) -> No
         return
     remedy = "Remove history= from the code"
     if scheme == "sqlite":
-        listing = command_line(f"in-doubt list --history {quote_argument(redact(url, details=False), 'URL')}")
+        file = quote_argument(redact(url, details=False), "URL")
+        listing = command_line(f"in-doubt list --namespace {quote_argument(namespace, 'NAMESPACE')} --history {file}")
         remedy = f"First settle the file's parked messages, which `{listing}` shows. Then remove history= from the code"
     refuse(
         f"the code's history={redact(url)!r} would hide the history that {environment.origin('history')} names, so other replicas "

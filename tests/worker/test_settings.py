@@ -86,7 +86,7 @@ LOCATION_SETTINGS = {
 
 
 @pytest.mark.rule("OP-4")
-@pytest.mark.parametrize(("module", "history"), [({}, True), ({"history": None}, False), ({"history": "memory:"}, False)])
+@pytest.mark.parametrize(("module", "history"), [({}, True), ({"history": None}, False), ({"history": "sqlite:history"}, True)])
 def test_worker_connect_and_commands_use_the_same_settings(
     monkeypatch: pytest.MonkeyPatch, module: dict[str, Any], history: bool
 ) -> None:

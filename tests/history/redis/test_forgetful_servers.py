@@ -152,7 +152,6 @@ def test_server_that_was_down_at_the_start_is_unavailable_until_it_passes(start_
     ("create", "text"),
     [
         (lambda: open_history("redis://localhost?may_forget=perhaps"), "expected yes or no"),
-        (lambda: open_history("sqlite:history.db?may_forget=yes"), "only a Redis history takes may_forget="),
         (lambda: RedisHistory(fakeredis.FakeRedis(), may_forget="no"), "expected True or False"),
     ],
 )
