@@ -51,7 +51,7 @@ UNRECOGNISED_AMQP: Final = SelectorDialect(misreadings.ACTIVEMQ | misreadings.BR
 
 
 class StoredSubscription(NamedTuple):
-    """What a client can find out about a durable subscription."""
+    """What a client can find out about a subscription."""
 
     may_exist: bool = True
     is_readable: bool = False
@@ -80,13 +80,13 @@ class MisreadSelectors:
     ) -> str | None:
         """Return the selector's text for the broker. Raises InvalidSelectorError.
 
-        `look_up` is called only for a durable subscription whose selector is misread.
+        `look_up` is called only for a named subscription whose selector is misread.
         """
         corrected = _corrected(spec, dialect)
         names_queue = dialect.has_qualified_queues and _is_qualified_topic(spec)
         if corrected == spec.selector or not (names_queue or spec.kind in ("durable", "shared", "shared_durable")):
             return corrected
-        stored = StoredSubscription() if names_queue or spec.kind == "shared" else look_up()
+        stored = look_up() if not names_queue and _needs_lookup(spec, dialect) else StoredSubscription()
         if stored.selector == corrected or (spec.is_private and stored.is_readable and not stored.may_exist):
             return corrected
         return self._uncorrected_text(spec, dialect, stored, f"Write the selector as {corrected!r}")
@@ -127,6 +127,12 @@ class MisreadSelectors:
             self._reported.add(key)
             text += ". Use a new subscription name then, because another selector deletes the waiting messages"
             emit("connection", "selector_misread", text, level=logging.WARNING, destination=address, subscription=spec.name)
+
+
+def _needs_lookup(spec: ReceiverSpec, dialect: SelectorDialect) -> bool:
+    """Return whether to look the subscription up. For a non-durable one, that only decides whether its headers are tolerated."""
+    selector = str(spec.selector)
+    return spec.kind != "shared" or (dialect.tolerates_headers and _with_own_headers(selector, spec, dialect) != selector)
 
 
 def _with_own_headers(selector: str, spec: ReceiverSpec, dialect: SelectorDialect) -> str:

@@ -78,9 +78,15 @@ def test_subscription_is_refused_if_its_text_can_be_neither_corrected_nor_tolera
         MisreadSelectors().text_for(spec, ARTEMIS_AMQP, lambda: subscription)
 
 
-def test_qpid_jms_keeps_a_selector_on_headers_only_if_its_subscription_may_exist(caplog):
+def test_new_non_durable_subscription_keeps_a_comparison_through_qpid_jms():
+    spec = ReceiverSpec(destination=Topic("t"), kind="shared", name="s", selector="a<>b")
+    assert MisreadSelectors().text_for(spec, ARTEMIS_QPID_JMS, lambda: StoredSubscription(may_exist=False)) == "a<>b"
+
+
+@pytest.mark.parametrize("kind", ["durable", "shared_durable", "shared"])
+def test_qpid_jms_keeps_a_selector_on_headers_only_if_its_subscription_may_exist(caplog, kind):
     def text_for(selector, subscription):
-        spec = ReceiverSpec(destination=Topic("t"), kind="durable", name="s", selector=selector, is_private=True)
+        spec = ReceiverSpec(destination=Topic("t"), kind=kind, name="s", selector=selector, is_private=True)
         return MisreadSelectors().text_for(spec, ARTEMIS_QPID_JMS, lambda: subscription)
 
     assert text_for("JMSPriority = 9", UNKNOWN) == "JMSPriority = 9"
