@@ -124,11 +124,11 @@ async def test_shared_subscriptions_and_temporary_topics_deliver_each_message_on
 async def test_receive_body_with_wrong_type_leaves_message_in_buffer(
     session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
-    await producer.send(b"a")
+    await producer.send(b"\xff")
     consumer = await session.create_consumer(queue)
     with pytest.raises(MessageFormatError, match="read it with receive"):
         await consumer.receive_body(str)
-    assert await consumer.receive_body(bytes) == b"a"
+    assert await consumer.receive_body(bytes) == b"\xff"
 
 
 @pytest.mark.rule("RA-12", "RA-17")

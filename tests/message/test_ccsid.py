@@ -24,3 +24,31 @@ def test_other_bytes_are_not_text(charset, mq_format):
         Message(
             '{"name": "Ada"}'.encode("cp500"), properties={"JMS_IBM_Character_Set": charset, "JMS_IBM_Format": mq_format}
         ).get_body(Customer)
+
+
+@pytest.mark.parametrize(
+    ("charset", "codec", "text"),
+    [
+        ("IBM500", "cp500", "Yes     "),
+        (37, "cp037", "        "),
+        ("UTF-16BE", "utf-16-be", "Order 17"),
+        ("UTF-16", "utf-16", "Order 17"),
+        ("UTF-16", "utf-16-be", "Order 17"),
+        ("ISO-8859-1", "latin-1", "Zoë"),
+        ("ISO-8859-1", "utf-8", "Zoë"),
+        ("unknown", "utf-8", "Zoë"),
+        ("UTF-8", "utf-8", "Zoë"),
+    ],
+)
+def test_text_is_read_by_its_ccsid_first_unless_that_extends_ascii(charset, codec, text):
+    assert Message(text.encode(codec), properties={"JMS_IBM_Character_Set": charset}).get_body(str) == text
+
+
+def test_bytes_that_are_no_text_are_refused_as_str():
+    with pytest.raises(MessageFormatError, match="not utf-8"):
+        Message(b"\xff\x00\xfe").get_body(str)
+
+
+def test_invalid_ebcdic_json_is_reported_by_its_field():
+    with pytest.raises(MessageFormatError, match="'name' of Customer"):
+        Message("{}".encode("cp500"), properties={"JMS_IBM_Character_Set": 500}).get_body(Customer)

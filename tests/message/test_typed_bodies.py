@@ -5,7 +5,7 @@ import json
 import typing
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 import msgspec
 import pydantic
@@ -135,3 +135,29 @@ def test_other_bytes_are_not_read_as_dict_or_list(body, kind):
 )
 def test_utf16_without_a_byte_order_mark_is_read_in_its_order(text, charset):
     assert decode_text(text.encode(charset), "text/plain; charset=UTF-16", None) == text
+
+
+@dataclass
+class Quantity:
+    n: Annotated[int, pydantic.Field(gt=0)]
+
+
+@pydantic.dataclasses.dataclass
+class CheckedLine:
+    quantity: Quantity
+
+
+class CheckedModel(pydantic.BaseModel):
+    quantity: Quantity
+
+
+def test_get_body_refuses_a_constraint_that_would_not_be_checked_and_keeps_the_message():
+    with connect("embedded:") as connection:
+        connection.send("lines", {"quantity": {"n": -1}})
+        consumer = connection.create_session().create_consumer("lines")
+        for hint in (CheckedLine, Quantity, CheckedLine | None):
+            with pytest.raises(ConfigurationError, match="would not be checked"):
+                consumer.receive_body(hint, 30)
+        message = consumer.receive(30)
+    with pytest.raises(MessageFormatError, match="greater than 0"):
+        message.get_body(CheckedModel)
