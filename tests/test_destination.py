@@ -204,3 +204,16 @@ def test_display_name_is_short_and_names_the_same_destination(address, shown):
 def test_display_name_of_a_join_shortens_each_queue():
     assert display_name("and:queue:///orders,topic:///paid") == "and:orders,topic:///paid"
     assert display_name("and") == "and"
+
+
+@pytest.mark.parametrize(
+    ("query", "properties"),
+    [
+        ("destDescription=a+b%2B", {"description": "a b+"}),
+        ("destDescription=&alternateUserId=&persistence=3", {}),
+        ("JMS_IBM_Unmappable_Replacement=-3&XMSC_WMQ_REPLYTO_STYLE=1", {"replyToStyle": "1"}),
+    ],
+)
+def test_properties_that_ibms_classes_print_are_accepted(query, properties):
+    destination = parse_destination(f"queue:///Q?{query}")
+    assert destination == parse_destination(str(destination)) == Queue("Q", properties=properties)

@@ -74,6 +74,32 @@ def test_uri_is_parsed_like_ibm_client_parses_it(manager, session, uri):
     assert manager.lastSource == expected
 
 
+@pytest.mark.parametrize("kind", ["Queue", "Topic"])
+def test_uri_that_ibms_class_prints_gives_the_same_destination(manager, session, kind):
+    expected = jpype.JClass(f"com.ibm.mq.jms.MQ{kind}")("Q")
+    expected.setDescription("tea & coffee = 100% + tip?")
+    expected.setAlternateUserId("a b")
+    expected.setUnmappableAction("REPLACE")
+    expected.setReplyToStyle(1)
+    if kind == "Topic":
+        expected.setBrokerPubQueue("STREAM")
+        expected.setBrokerPubQueueManager("QM2")
+    session.create_consumer(str(expected))
+    expected.setPutAsyncAllowed(0)
+    expected.setReadAheadAllowed(0)
+    IbmMqProfile().watch_segments(expected)
+    assert manager.lastSource == expected
+
+
+@pytest.mark.parametrize(
+    ("ccsid", "encoding", "codec"), [(500, 273, "cp500"), (1200, 273, "utf-16-be"), (1200, 546, "utf-16-le"), (819, 273, "utf-8")]
+)
+def test_short_text_without_a_format_is_not_mistaken_for_utf8(session, ccsid, encoding, codec):
+    text = "Zoë" if ccsid == 819 else "Yes  "
+    put("Q", text.encode(codec), Format=" " * 8, CodedCharSetId=ccsid, Encoding=encoding)
+    assert session.create_consumer("Q").receive_body(str, 30) == text
+
+
 def test_sent_message_shows_the_expiry_and_priority_of_its_destination(session):
     session.create_producer("Q?expiry=60000&priority=7").send(sent := Message("x"))
     received = session.create_consumer("Q").receive(30)
