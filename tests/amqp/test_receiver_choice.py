@@ -7,6 +7,7 @@ import pytest
 
 from jmsclient.destination import Queue
 from jmsclient.transport.contract import ReceiverSpec
+from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient_amqp import session
 from jmsclient_amqp.engine.states import OPEN
 from jmsclient_amqp.products import profiles
@@ -41,3 +42,12 @@ def test_session_chooses_receiver(quirks, queue_type, spec, expected, monkeypatc
 def test_only_artemis_leaves_releases_to_the_detach(product, defers):
     receiver = session.AmqpReceiver(Mock(product=product), Mock(), ReceiverSpec(destination=Queue("orders")), None)
     assert receiver.defer_releases() is defers
+
+
+@pytest.mark.parametrize("is_last_value", [False, True])
+def test_trigger_without_order_defers_releases_only_on_a_last_value_queue(is_last_value):
+    spec = ReceiverSpec(destination=Queue("orders"), consumers=ConsumerPlan(handlers=4))
+    receiver = session.AmqpReceiver(Mock(product=profiles.ARTEMIS), Mock(), spec, None)
+    receiver.deletes_released = lambda: is_last_value
+    assert receiver.defer_releases() is is_last_value
+    assert not session.QuorumReceiver(Mock(product=profiles.RABBITMQ_4), Mock(), spec, None).defer_releases()

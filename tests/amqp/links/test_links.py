@@ -37,7 +37,9 @@ from jmsclient.events import subscribe
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.brokers.replies import TemporaryQueueGoneError, reply_destination
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, ReceiverSpec, Verb
+from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient_amqp import transport as amqp
+from jmsclient_amqp.engine.fields import encode
 from jmsclient_amqp.primitives import NULL, Described, binary, described, encode_list, symbol, text, uint
 from tests.support.amqp import transport as tools
 from tests.support.amqp.faults import cut
@@ -1017,6 +1019,22 @@ def test_non_durable_subscriber_redelivers_locally_without_detaching(peer: Peer,
     settled = [frame[4].descriptor for frame in conversation.frames_of(DISPOSITION)]
     assert settled == [0x24]
     assert len(conversation.frames_of(DETACH)) == 1
+
+
+@pytest.mark.rule("IF-11")
+@pytest.mark.parametrize(("plan", "raised"), [(ConsumerPlan(), 2), (None, -1)], ids=["trigger", "consumer"])
+def test_classics_raised_count_reaches_a_trigger_only_without_an_id(
+    peer: Peer, connect: Callable[..., Client], plan: ConsumerPlan | None, raised: int
+) -> None:
+    peer.product = "ActiveMQ"
+    receiver, sink = connect(peer.url).receive(consumers=plan)
+    receiver.request(4)
+    link = peer.last.receiving_link()
+    header = described(0x70, encode_list([NULL, NULL, NULL, NULL, uint(1)]))
+    message_id, uuid = described(0x73, encode_list([text("ID:1")])), described(0x74, encode({"uuid": "17"}))
+    for sections in (b"", header, header + message_id, header + uuid):
+        peer.last.transfer(link, sections + described(0x77, text("order")))
+    assert [arrival.delivery_count for arrival in wait_for(sink, 4)] == [-1, raised, -1, -1]
 
 
 @pytest.mark.rule("TR-53")

@@ -24,10 +24,12 @@ def backend():
 
 @pytest.fixture
 def calls(monkeypatch):
-    """Make the receivers defer their releases, and return their calls with the queues' names."""
+    """Make the receivers defer their releases for the sake of order, and return their calls with the queues' names."""
     calls, close = [], ScriptedReceiver.close
 
     def defer_releases(receiver):
+        if receiver.spec.starts_in_any_order:
+            return False
         calls.append(("defer", receiver.spec.destination.name))
         return True
 
