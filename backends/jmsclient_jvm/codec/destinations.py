@@ -16,6 +16,7 @@ from jmsclient.errors import DestinationPausedError, InvalidDestinationError
 from jmsclient.message.wildcards import matches_on_classic
 from jmsclient.message.wire import WireDetails, wants_non_persistent_reply
 from jmsclient.transport.brokers.classic_names import has_stomp_prefix, stomp_prefix_error
+from jmsclient.transport.brokers.replies import has_ccsid, is_reply_with_ccsid
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.profiles.urls import PROVIDER_URL
 
@@ -25,6 +26,8 @@ _created: LRUCache[tuple[str, str], bool] = LRUCache(maxsize=10_000)
 """The keys of `_temporaries` that this process has created. The others only implement a temporary interface."""
 _resolved: LRUCache[tuple[str | None, str], bool] = LRUCache(maxsize=10_000)
 """The names that have resolved on any connection, each with the URL of its naming service."""
+_replies_with_ccsid: LRUCache[str, bool] = LRUCache(maxsize=10_000)
+"""The routes with a CCSID that have arrived as a JMSReplyTo. Only this shows that a producer's own send is a reply."""
 _lock = threading.Lock()  # guards these caches
 
 
@@ -95,6 +98,19 @@ def is_known_temporary(context: JvmContext, address: str) -> bool:
     """Return whether this is a temporary destination whose Java object is remembered, so that `to_java` asks no broker for it."""
     with _lock:
         return address in context.own_temporaries or (context.vendor, address) in _temporaries
+
+
+def note_reply_to(destination: Destination) -> None:
+    """Remember a received message's JMSReplyTo if its requester has chosen a CCSID."""
+    if destination.properties and has_ccsid(destination):
+        with _lock:
+            _replies_with_ccsid[destination.route] = True
+
+
+def has_requesters_ccsid(destination: Destination) -> bool:
+    """Return whether the destination's CCSID is a requester's wish, which must not keep its reply from being sent."""
+    with _lock:
+        return is_reply_with_ccsid(destination) or destination.route in _replies_with_ccsid
 
 
 def is_pattern(address: str, source: Any) -> bool:

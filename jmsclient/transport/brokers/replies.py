@@ -35,9 +35,8 @@ def reply_destination(destination: Destination, capabilities: Capabilities) -> D
     """Return the destination to which a reply is sent, with the mark if the backend reads it."""
     if capabilities.marks_replies and type(destination) in (Queue, Topic):
         return replace(destination, properties=(*destination.properties, _MARK))
-    if type(destination) is not Queue:
-        return destination
-    if capabilities.reply_rule == "ibm_mq" and destination.name.startswith(_IBM_MQ_DYNAMIC_PREFIXES):
+    is_dynamic = type(destination) is Queue and destination.name.startswith(_IBM_MQ_DYNAMIC_PREFIXES)
+    if capabilities.reply_rule == "ibm_mq" and (is_dynamic or has_ccsid(destination)):
         return replace(destination, properties=(*destination.properties, _IBM_MQ_MARK))
     return destination
 
@@ -50,6 +49,16 @@ def is_reply_queue(destination: Destination) -> bool:
 def is_dynamic_reply_queue(destination: Destination) -> bool:
     """Return whether `reply_destination` has marked the destination as a dynamic queue of IBM MQ."""
     return _IBM_MQ_MARK in destination.properties and destination.name.startswith(_IBM_MQ_DYNAMIC_PREFIXES)
+
+
+def has_ccsid(destination: Destination) -> bool:
+    """Return whether a destination asks IBM MQ for a character set."""
+    return any(name == "CCSID" for name, _ in destination.properties)
+
+
+def is_reply_with_ccsid(destination: Destination) -> bool:
+    """Return whether `reply_destination` has marked a destination that asks for a character set."""
+    return _IBM_MQ_MARK in destination.properties and has_ccsid(destination)
 
 
 def vendor_properties(destination: Destination) -> list[tuple[str, str]]:

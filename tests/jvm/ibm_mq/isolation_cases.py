@@ -1,5 +1,8 @@
 """Tests that a consumer's failure does not affect other consumers, and that a worker keeps running at a session limit."""
 
+import re
+import shlex
+import struct
 import threading
 import time
 
@@ -7,6 +10,7 @@ import jpype
 import pytest
 
 from jmsclient import AcknowledgeMode, Delivery, Worker, events
+from jmsclient.cli.main import main
 from jmsclient.jms.sending import shared_sessions
 from jmsclient.trigger import lane_pool
 from jmsclient.trigger.execution import threads
@@ -14,7 +18,7 @@ from jmsclient_jvm import executor, session_supply
 from jmsclient_jvm.profiles.ibm_mq_reasons import REASONS, reason_error, reason_summary
 from jmsclient_jvm.receivers import slot_pool
 from jmsclient_jvm.receivers.base import may_have_taken_message
-from tests.jvm.ibm_mq.fixtures import URL, put
+from tests.jvm.ibm_mq.fixtures import URL, put, take_texts
 from tests.support.waiting import wait_until
 
 
@@ -265,3 +269,61 @@ def test_idle_producer_releases_its_session_but_not_an_open_transaction(manager,
     wait_until(lambda: manager.openSessions.get() == before)
     producer.close()
     assert (manager.depth("COMMITTED"), manager.depth("PLAIN")) == (1, 2)
+
+
+def with_header(*folders):
+    """Return an MQRFH2 header with these folders, followed by a JSON body."""
+    padded = [folder.encode() + b" " * (-len(folder) % 4) for folder in folders]
+    data = b"".join(struct.pack(">i", len(folder)) + folder for folder in padded)
+    return b"RFH " + struct.pack(">4i8s2i", 2, 36 + len(data), 273, 1208, b"MQSTR   ", 0, 1208) + data + b"{}"
+
+
+UNPARSABLE = {
+    "map": with_header("<mcd><Msd>jms_map</Msd></mcd>"),
+    "stream": with_header("<mcd><Msd>jms_stream</Msd></mcd>"),
+    "ampersand": with_header("<mcd><Msd>jms_text</Msd></mcd>", "<usr><a>x & y</a></usr>"),
+    "no header": b"a text that is long enough to be mistaken for a header",
+    "short": b"hi",
+}
+
+
+@pytest.mark.parametrize("kind", ["ampersand", "no header", "short"])
+def test_log_names_another_tool_for_an_unparsable_header(manager, caplog, kind):
+    worker, _ = recording_worker("BROKEN")
+    put("BROKEN", UNPARSABLE[kind], Format="MQHRF2  ", Encoding=273)
+    with worker:
+        wait_until(lambda: "dmpmqmsg" in caplog.text)
+    assert (manager.depth("BROKEN"), "resumes by itself" in caplog.text) == (1, False)
+
+
+@pytest.mark.parametrize("kind", ["map", "stream"])
+def test_logged_commands_show_and_remove_an_unparsable_message(manager, caplog, capfd, kind):
+    worker, seen = recording_worker("BROKEN")
+    put("BROKEN", UNPARSABLE[kind], Format="MQHRF2  ", Encoding=273)
+    put("BROKEN", "good")
+    with worker:
+        wait_until(lambda: "cannot parse" in caplog.text)
+    assert (seen, "resumes by itself" in caplog.text) == ([], False)
+    commands = re.findall(r"jmsclient ((?:browse|receive) .*? --count 1)", caplog.text)
+    for command, left in zip(commands, (2, 1), strict=True):
+        assert main([*shlex.split(command), "--url", URL]) == 0
+        assert (len(capfd.readouterr().out.splitlines()), manager.depth("BROKEN")) == (1, left)
+    assert take_texts("BROKEN") == ["good"]
+
+
+def test_other_failed_receives_advise_no_removal(manager, caplog):
+    worker, _ = recording_worker("BROKEN")
+    disable_get(manager)
+    with worker:
+        wait_until(lambda: "resumes by itself" in caplog.text)
+    assert "messageBody" not in caplog.text
+
+
+def test_at_most_once_deletes_no_unparsable_message_and_delivers_those_before_it(manager, session, caplog):
+    for text in "ab":
+        put("BROKEN", text)
+    put("BROKEN", UNPARSABLE["map"], Format="MQHRF2  ", Encoding=273)
+    with session.create_consumer("BROKEN", at_most_once=True, prefetch=10) as consumer:
+        assert [consumer.receive(30).text for _ in "ab"] == ["a", "b"]
+        assert consumer.receive(0.2) is None
+    assert (manager.depth("BROKEN"), "cannot parse" in caplog.text) == (1, True)

@@ -197,13 +197,34 @@ def test_listening_trigger_resumes_after_get_was_disabled(manager, client_buffer
     assert client_buffer.delivered.get() > CLIENT_BUFFER
 
 
-@pytest.mark.parametrize("flags", ["", "?readAheadAllowed=YES"])
-def test_at_most_once_repeats_no_persistent_message_whose_acknowledgement_is_cut(session, flags):
+@pytest.mark.parametrize("reason", [2009, 2003], ids=["cut", "backed out"])
+def test_at_most_once_hands_over_no_message_whose_commit_has_failed(session, reason):
+    faults = jpype.JClass("Faults")
+    faults.add("acknowledge", "READINGS", reason, "first")
+    put("READINGS", "first")
+    put("READINGS", "second")
+    consumer = session.create_consumer("READINGS", at_most_once=True)
+    assert wait_until(lambda: consumer.receive(0.05) or faults.count.get() > 0) is True
+    faults.clear()
+    assert [consumer.receive(TIMEOUT).text for _ in range(2)] == ["first", "second"]
+
+
+def test_at_most_once_with_read_ahead_repeats_no_persistent_message_whose_acknowledgement_is_cut(session):
     jpype.JClass("Faults").add("acknowledge", "READINGS", 2009, "first")
     put("READINGS", "first")
     put("READINGS", "second")
-    consumer = session.create_consumer(f"READINGS{flags}", at_most_once=True)
+    consumer = session.create_consumer("READINGS?readAheadAllowed=YES", at_most_once=True)
     assert [consumer.receive(TIMEOUT).text for _ in range(2)] == ["first", "second"]
+
+
+def test_at_most_once_commits_once_per_batch_before_the_hand_over(manager, session):
+    put_prices()
+    commits = manager.commits.get()
+    with session.create_consumer("PRICES", at_most_once=True, prefetch=len(PRICES)) as consumer:
+        assert consumer.receive(TIMEOUT).text == PRICES[0]
+        assert manager.commits.get() > commits
+        assert [consumer.receive(TIMEOUT).text for _ in PRICES[1:]] == PRICES[1:]
+    assert manager.commits.get() - commits < len(PRICES)
 
 
 def test_at_most_once_takes_only_the_message_that_is_asked_for(session):

@@ -88,6 +88,52 @@ def test_reply_obeys_the_persistence_of_its_reply_to(manager, tmp_path, settings
         assert wait_until(lambda: manager.get("ANSWERS")).md().getPersistence() == 1
 
 
+def label_and_bytes(manager, queue):
+    stored = wait_until(lambda: manager.get(queue))
+    return stored.md().getCodedCharSetId(), bytes(stored.data())
+
+
+@each_way_to_send
+@pytest.mark.parametrize(("queue", "rule"), [("ANSWERS", None), ("ANSWERS", "jms"), ("AMQ.5F", None)])
+def test_reply_obeys_the_ccsid_of_its_reply_to_or_else_is_utf8(manager, tmp_path, settings, queue, rule):
+    texts = ["Zoë", "茶", "tea", "5 €", "end"]
+    request_from_java(manager, f"queue://QM1/{queue}?CCSID=500&targetClient=1")
+    with responder(tmp_path, lambda delivery: [delivery.reply(text, rule=rule) for text in texts], **settings):
+        replies = [label_and_bytes(manager, queue) for _ in texts]
+    assert replies == [(1208, text.encode()) if text in ("茶", "5 €") else (500, text.encode("cp500")) for text in texts]
+    assert (manager.depth(queue), manager.depth("DLQ")) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("CCSID=1200&encoding=546", (1200, "\ufefftea".encode("utf-16-le"))),
+        ("CCSID=37", (37, "tea".encode("cp037"))),
+        ("CCSID=9999", (1208, b"tea")),
+        ("priority=3", (1208, b"tea")),
+    ],
+)
+def test_echoed_request_takes_the_ccsid_and_encoding_of_its_reply_to(manager, tmp_path, query, expected):
+    request_from_java(manager, f"queue://QM1/ANSWERS?targetClient=1&{query}")
+    with responder(tmp_path, lambda delivery: delivery.reply(delivery.message)):
+        assert label_and_bytes(manager, "ANSWERS") == expected
+
+
+def test_only_a_reply_falls_back_to_utf8_in_a_producers_send(manager, connection, session):
+    request_from_java(manager, "queue://QM1/LETTERS?CCSID=500&targetClient=1")
+    reply_to = session.create_consumer("PRICES").receive(30).reply_to
+    session.create_producer(reply_to).send_many(["tea", "茶", "tea"])
+    assert [label_and_bytes(manager, "LETTERS")[0] for _ in range(3)] == [500, 1208, 500]
+    with pytest.raises(MessageFormatError, match="cannot represent"):
+        connection.send("OTHER?CCSID=500", "茶", properties={"JMS_IBM_MsgType": REPLY})
+
+
+def test_reply_to_a_request_in_ebcdic_stays_utf8(manager, tmp_path):
+    put("PRICES", "tea".encode("cp500"), CodedCharSetId=500, ReplyToQ="ANSWERS")
+    with responder(tmp_path):
+        assert label_and_bytes(manager, "ANSWERS") == (1208, b"450")
+
+
 def test_parked_request_keeps_that_persistence_outside_its_reply_address(manager, tmp_path):
     id_ = request_from_java(manager, "queue://QM1/AMQ.5F?persistence=1")
     with open_history(f"sqlite:{tmp_path}/history.db") as history:
