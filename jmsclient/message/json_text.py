@@ -16,7 +16,7 @@ from contextlib import suppress
 from datetime import date, time
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -36,6 +36,7 @@ _SCALAR_TYPES: Final = frozenset((str, int, float, bool, type(None)))
 _find_scalar_key: Final = re.compile(r'":(?<=[\del]":)(?:(?<=[-".\d]\d":)|(?<="true":)|(?<="false":)|(?<="null":))').search
 """Finds a key that may have been a number, a boolean or None. It looks behind each key's end, which is the fastest way."""
 _decode_prefix: Final = json.JSONDecoder().raw_decode
+_ARRAY_TYPES: Final = (list, tuple, set, frozenset)
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 _EXPECTED_TYPES_HINT: Final = (
     "expected a dict, list, dataclass, pydantic model, msgspec Struct, date, time, Decimal, UUID, Enum or plain value"
@@ -57,7 +58,7 @@ def has_fields(value: object) -> bool:
 def to_json(value: object) -> str:
     """Serialize a value to JSON. Raises MessageFormatError, which names the unsupported field but does not show its value."""
     try:
-        text = _encode(value)
+        text = _encode_tree(value) if type(value) is not dict and _is_model(value) else _encode(value)
     except (TypeError, ValueError, RecursionError) as error:
         raise MessageFormatError(_explain_failure(value) or f"the body cannot be written as JSON: {error}") from error
     if _MASK in text and _has_masked_secret(value):
@@ -192,9 +193,29 @@ def _dump_model(model: Any) -> Any:
 
 
 def _has_bytes(value: object) -> bool:
-    if isinstance(value, dict):
-        return any(map(_has_bytes, value.values()))
-    return any(map(_has_bytes, value)) if isinstance(value, list | tuple | set | frozenset) else isinstance(value, _BYTES_TYPES)
+    return _any_has_bytes((value,))
+
+
+def _any_has_bytes(values: Iterable[object]) -> bool:
+    """Search values at any depth. A call per value, or per innermost container, would take longer than writing the JSON."""
+    parts: Collection[object]
+    for value in values:
+        if type(value) in _SCALAR_TYPES:
+            continue
+        if isinstance(value, dict):
+            parts = value.values()
+        elif isinstance(value, _ARRAY_TYPES):
+            parts = value
+        elif isinstance(value, _BYTES_TYPES):
+            return True
+        else:
+            continue
+        for part in parts:
+            if type(part) not in _SCALAR_TYPES:
+                if _any_has_bytes(parts):
+                    return True
+                break
+    return False
 
 
 def _has_masked_secret(value: object) -> bool:
@@ -243,7 +264,10 @@ def _is_model(value: object) -> bool:
     return pydantic is not None and isinstance(value, pydantic.BaseModel)
 
 
-_encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=_simplify).encode
+_encoder: Final = partial(json.JSONEncoder, ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=_simplify)
+_encode: Final = _encoder().encode
+_encode_tree: Final = _encoder(check_circular=False).encode
+"""The faster encoder for a model, in which pydantic has already looked for cycles."""
 
 
 # -- finding the unsupported field after the encoder has failed ---------------------------------------------------------

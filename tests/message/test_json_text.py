@@ -9,6 +9,7 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum
+from random import Random
 from typing import Any
 from uuid import UUID
 
@@ -19,9 +20,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jmsclient import Message, MessageFormatError, MessageKind
+from jmsclient.message import json_text
 from jmsclient.message.content import PlainContent
 from jmsclient.message.json_text import json_type
 from jmsclient.message.typed_bodies import converter
+from tests.support.random_cases import tries
+from tests.support.seeds import seeds
 
 
 class Colour(Enum):
@@ -246,3 +250,74 @@ def test_keys_that_json_would_merge_are_refused(body: object) -> None:
 
 def test_keys_of_several_types_are_sent_if_their_names_differ() -> None:
     assert Message([{1: "a", "2": "b"}, {"1": '"1":'}], kind=MessageKind.TEXT).text == '[{"1":"a","2":"b"},{"1":"\\"1\\":"}]'
+
+
+class Holder(pydantic.BaseModel):
+    value: Any = None
+    price: float = 0.0
+    text: str = pydantic.Field("", serialization_alias="Text")
+
+
+WRITABLE = (
+    None,
+    True,
+    7,
+    2**70,
+    1e-7,
+    0.00001,
+    1e16,
+    -0.0,
+    "größe\x1f",
+    "*" * 10,
+    Decimal("1.10"),
+    Colour.RED,
+    ORDER.when,
+    ORDER.id,
+)
+REFUSED = (b"", b"tea", bytearray(b"\xff"), math.nan, -math.inf, pydantic.SecretStr("key"), {1: "a", "1": "b"}, object())
+
+
+def random_value(random: Random, depth: int) -> Any:
+    if not depth or random.random() < 0.3:
+        return random.choice(REFUSED if random.random() < 0.05 else WRITABLE)
+    parts = [random_value(random, depth - 1) for _ in range(random.randrange(4))]
+    price = random.choice([1.5, 1e-5, 1e22, 2.0, math.inf] if random.random() < 0.2 else [1e-7])
+    hashable = frozenset(part for part in parts if isinstance(part, bytes | str))
+    named = {f"field{number}": part for number, part in enumerate(parts)}
+    return random.choice([parts, tuple(parts), hashable, named, dict(enumerate(parts)), Holder(value=parts, price=price)])
+
+
+def has_bytes_simply(value: object) -> bool:
+    if isinstance(value, dict | list | tuple | set | frozenset):
+        return any(map(has_bytes_simply, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, bytes | bytearray | memoryview)
+
+
+def text_or_refusal(value: object) -> tuple[bool, str]:
+    try:
+        return True, json_text.to_json(value)
+    except (MessageFormatError, ValueError) as error:
+        return False, repr(error)
+
+
+@pytest.mark.parametrize("seed", seeds(tries(10)))
+def test_model_has_the_same_text_or_refusal_as_after_a_simple_search(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    random = Random(seed)
+    models = [Holder(value=random_value(random, 4)) for _ in range(200)]
+    results = list(map(text_or_refusal, models))
+    monkeypatch.setattr(json_text, "_has_bytes", has_bytes_simply)
+    assert results == list(map(text_or_refusal, models))
+    assert {is_written for is_written, _ in results} == {True, False}
+    for model, (is_written, text) in zip(models, results, strict=True):
+        if is_written:
+            assert text == json.dumps(model.model_dump(mode="json", by_alias=True), ensure_ascii=False, separators=(",", ":"))
+
+
+def test_model_keeps_the_spelling_of_small_and_large_floats() -> None:
+    assert json_text.to_json(Holder(value=[0.00001, 1e16], price=1e-7)) == '{"value":[1e-05,1e+16],"price":1e-07,"Text":""}'
+
+
+@pytest.mark.parametrize("extra", [None, b"tea"])
+def test_model_that_contains_itself_is_refused(extra: object) -> None:
+    with pytest.raises((MessageFormatError, ValueError), match=r"contains itself|Circular reference"):
+        json_text.to_json(Holder(value=[circular_dict(), extra]))
