@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 class RefusingArtemis(ArtemisCore):
     """Artemis, on which a send to a `readonly.` queue is forbidden, and a send to a full queue fails.
 
-    An `unbounded.` queue has no default limit on a consumer's prefetch.
+    An `unbounded.` queue has no default limit on a consumer's prefetch. A `paged.` queue pages from 100 kB.
     """
 
     def prepare(self):
@@ -25,7 +25,9 @@ class RefusingArtemis(ArtemisCore):
         setting = f'<security-settings><security-setting match="readonly.#">{rights}</security-setting>'
         window = "<default-consumer-window-size>-1</default-consumer-window-size>"
         unbounded = f'<address-settings><address-setting match="unbounded.#">{window}</address-setting>'
-        self.edit_settings({"<address-settings>": unbounded, "<security-settings>": setting, "BLOCK": "FAIL"})
+        paging = "<max-size-bytes>100000</max-size-bytes><page-size-bytes>50000</page-size-bytes>"
+        paged = f'<address-setting match="paged.#">{paging}<address-full-policy>PAGE</address-full-policy></address-setting>'
+        self.edit_settings({"<address-settings>": unbounded + paged, "<security-settings>": setting, "BLOCK": "FAIL"})
 
 
 def run_cases(name, url, folder, **variables):

@@ -208,6 +208,7 @@ class SendingContext(FakeContext):
         self.clock, self.connection, self.naming, self.factory = broker.timeline, FakeConnection(broker), None, None
         self.refusals, self.congestion = SendRefusals(self.clock), Congestion()
         self.pipelines_sends = self.profile.interrupts_sends = broker.is_artemis
+        self.send_callback = None if broker.is_artemis else "AsyncCallback"
         self.duplicate_cache = broker.node if broker.is_artemis else None
 
     def create_session(self, mode, connection=None):

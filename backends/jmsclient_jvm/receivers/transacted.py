@@ -184,6 +184,9 @@ class TransactedReceiver(PollingReceiver):
             self._retire()
 
     def _create_consumer(self, session: Any) -> Any:
+        has_demand = self._total_requested > self._total_served  # otherwise this consumer is closed again at once
+        if has_demand and (consumer := self._open_prefetching(session)) is not None:
+            return consumer
         return self._slot.open_handle(partial(super()._create_consumer, session))
 
     def _may_have_consumer(self) -> bool:

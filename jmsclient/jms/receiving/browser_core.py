@@ -12,6 +12,7 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Iterator
+from dataclasses import replace
 
 from jmsclient.destination import Destination, Queue, ReadAheadAllowed, display_name, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError
@@ -81,18 +82,20 @@ class BrowserCore:
         page = _Page()
         context = self._session.context
         destination, queue = ask_broker(context.transport, self.destination, self._session.request_deadline())
-        receiver = self._open_receiver(page)
+        is_forbidden = destination.read_ahead_allowed is ReadAheadAllowed.NO or (queue and queue.value) is DefaultReadAhead.DISABLED
+        may_be_disabled = context.options.default_read_ahead is DefaultReadAhead.DISABLED
+        receiver = self._open_receiver(page, wants_all=not (is_forbidden or may_be_disabled))
         default = receiver.default_read_ahead
         if default is DefaultReadAhead.UNKNOWN:
             default = context.options.default_read_ahead
-        is_disabled = DefaultReadAhead.DISABLED in (default, queue and queue.value)
-        max_page_size = 1 if is_disabled or destination.read_ahead_allowed is ReadAheadAllowed.NO else MAX_PAGE_SIZE
+        max_page_size = 1 if is_forbidden or default is DefaultReadAhead.DISABLED else MAX_PAGE_SIZE
         cursor = BrowserCursor(self, self._session, page, receiver, max_page_size)
         self._cursors.add(cursor)
         return cursor
 
-    def _open_receiver(self, page: _Page) -> Receiver:
-        return self._session.transport_session.open_receiver(self._spec, page, self._session.request_deadline())
+    def _open_receiver(self, page: _Page, *, wants_all: bool = False) -> Receiver:
+        spec = replace(self._spec, wants_all=wants_all)
+        return self._session.transport_session.open_receiver(spec, page, self._session.request_deadline())
 
     def close(self) -> None:
         """Close the browser and its cursors. Idempotent."""

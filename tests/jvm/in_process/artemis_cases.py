@@ -11,19 +11,24 @@ import pytest
 
 from jmsclient import (
     ConfigurationError,
+    ConnectionLostError,
     Delivery,
     InvalidSelectorError,
     Message,
+    Queue,
     ResourceAllocationError,
+    TransactionRolledBackError,
     Worker,
     WorkerOptions,
     connect,
 )
+from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.transport.brokers import misread_selectors
 from jmsclient.trigger.sending import send_queue
 from jmsclient_jvm.profiles.activemq import ArtemisProfile
 from jmsclient_jvm.profiles.base import FULL_PREFETCH
 from tests.acceptance import network
+from tests.support.brokers.proxy import Proxy
 from tests.support.waiting import TIMEOUT, wait_until
 
 URL = os.environ["JVM_URL"]
@@ -305,3 +310,70 @@ def test_unconfirmed_send_is_parked_if_the_broker_may_not_recognise_it(monkeypat
         monkeypatch.setattr(send_queue, "REPEAT_TIMEOUT", 0.0)
     arrived, parked = run_with_lost_confirmation(monkeypatch, tmp_path, name, "aX" if obstacle == "no id" else "ab", commits=False)
     assert (arrived, parked > 0) == ("z", True)
+
+
+@pytest.fixture
+def prefetching(monkeypatch):
+    """Return a list that says for each request for a prefetching consumer whether the client had one."""
+    results, open_prefetching = [], ArtemisProfile.open_prefetching
+
+    def record(*arguments, **options):
+        results.append((consumer := open_prefetching(*arguments, **options)) is not None)
+        return consumer
+
+    monkeypatch.setattr(ArtemisProfile, "open_prefetching", record)
+    return results
+
+
+def fill(connection, queue, sizes):
+    texts = [str(number).ljust(size) for number, size in enumerate(sizes)]
+    messages = [Message(text, properties={"odd": number % 2}) for number, text in enumerate(texts)]
+    connection.create_session().create_producer(queue).send_many(messages)
+    return texts
+
+
+def browsed(connection, queue, selector=None):
+    with connection.create_session() as session:
+        return list(session.create_browser(queue, selector))
+
+
+@pytest.mark.parametrize("sizes", [[1000] * 600, [10, 300_000, 300_000, 90_000] * 4], ids=["small", "large"])
+def test_browser_prefetches_all_of_a_paged_queue_without_another_connection(name, prefetching, sizes):
+    with Proxy(URL) as proxy, connect(proxy.url) as connection:
+        proxy.refusing = True
+        texts = fill(connection, queue := f"paged.{name}", sizes)
+        assert [message.text for message in browsed(connection, queue)] == texts
+        assert [message.text for message in browsed(connection, queue, "odd = 1")] == texts[1::2]
+    assert prefetching == [True, True]
+
+
+def test_browser_does_not_prefetch_if_read_ahead_is_forbidden(name, prefetching):
+    with connect(URL) as connection:
+        texts = fill(connection, name, [10] * 3)
+        assert [message.text for message in browsed(connection, f"{name}?readAheadAllowed=NO")] == texts
+    assert prefetching == []
+
+
+def test_prefetching_browser_does_not_take_a_cut_for_the_end(name):
+    with Proxy(URL) as proxy, connect(proxy.url) as connection:
+        fill(connection, name, [10_000] * 100)
+        messages = iter(connection.create_session().create_browser(name))
+        next(messages)
+        proxy.cut()
+        with pytest.raises(ConnectionLostError):
+            list(messages)
+
+
+def test_retry_prefetches_and_moves_only_the_selected_letters(name, prefetching):
+    with connect(URL) as connection:
+        texts = fill(connection, name, [10] * 240 + [300_000] * 2)
+        with DeadLetterQueue(connection, Queue(name)) as letters:
+            selected = letters.find(lambda message: message.properties["odd"], None)
+            with pytest.raises(TransactionRolledBackError):
+                letters.requeue(selected[:5], Queue(f"readonly.{name}"))
+            letters.requeue(selected, Queue(f"{name}.again"))
+        assert prefetching == [True] * 4
+        assert [message.text for message in browsed(connection, f"{name}.again")] == texts[1::2]
+        assert [message.text for message in browsed(connection, name)] == texts[::2]
+        assert connection.administration.statistics(name).messages_current == len(texts[::2])
+        assert connection.create_session().create_consumer(name).receive(TIMEOUT).delivery_count == 1

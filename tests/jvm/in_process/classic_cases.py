@@ -7,6 +7,7 @@ import socket
 import threading
 import uuid
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
 import jpype
@@ -16,6 +17,7 @@ from jmsclient import (
     AcknowledgeMode,
     Delivery,
     InvalidDestinationError,
+    JmsClientError,
     ResourceAllocationError,
     SendError,
     TransactionInDoubtError,
@@ -30,6 +32,7 @@ from jmsclient_jvm.profiles.activemq import OpenWireProfile
 from jmsclient_jvm.profiles.base import FULL_PREFETCH
 from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.slot import PrefetchingSlot, Slot
+from tests.support.brokers.openwire_proxy import RESPONSE, TEXT_MESSAGE, TRANSACTION, OpenWireProxy
 from tests.support.brokers.proxy import Proxy
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -171,6 +174,123 @@ def test_send_that_a_small_queue_refuses_goes_out_in_parts(broker, url, name):
         connection.create_session().create_producer(name).send_many(lines)
         wait_until(lambda: len(received) >= len(lines))
     assert received == lines
+
+
+BULK = [f"order {number}" for number in range(6)]
+
+
+def stored(broker, name):
+    return [str(message.getText()) for message in queue_on(broker, name).browse()]
+
+
+@pytest.fixture
+def bulk(broker, url, name):
+    """Yield a proxy, and a producer behind it that has sent enough to put `BULK` into one call."""
+    with OpenWireProxy(url) as proxy, connect(proxy.url) as connection:
+        producer = connection.create_session().create_producer(name)
+        producer.send_many(["warm-up"] * 50)
+        queue_on(broker, name).purge()
+        yield proxy, producer
+
+
+def test_bulk_sends_overlap_and_the_commit_waits_for_the_last_answer(broker, name, bulk):
+    (proxy, producer), commands, held, has_all = bulk, [], [], threading.Event()
+
+    def answer_late(direction, kind, data):
+        if kind in (TRANSACTION, TEXT_MESSAGE):
+            commands.append(kind)
+            if commands.count(TEXT_MESSAGE) == len(BULK):
+                has_all.set()
+        elif kind == RESPONSE and TEXT_MESSAGE in commands and len(held) < len(BULK):
+            held.append(has_all.wait(1))
+            if len(held) == len(BULK):
+                threading.Event().wait(0.1)  # a commit that did not wait would come now
+                commands.append(RESPONSE)
+        return data
+
+    proxy.on_command = answer_late
+    producer.send_many(BULK)
+    assert all(held)
+    assert commands == [TRANSACTION, *[TEXT_MESSAGE] * len(BULK), RESPONSE, TRANSACTION]
+    assert stored(broker, name) == BULK
+
+
+def test_bulk_send_with_reordered_answers_is_rolled_back_and_repeated(broker, name, bulk):
+    (proxy, producer), answers, sends = bulk, [], []
+
+    def swap(direction, kind, data):
+        sends.extend([data] * (kind == TEXT_MESSAGE))
+        if kind != RESPONSE or not sends:
+            return data
+        answers.append(data)
+        return {2: b"", 3: data + answers[-2:][0]}.get(len(answers), data)
+
+    proxy.on_command = swap
+    producer.send_many(BULK)
+    assert len(sends) > len(BULK)
+    assert stored(broker, name) == BULK
+
+
+@pytest.mark.parametrize("position", [0, 3, 5])
+def test_refusal_in_a_bulk_send_commits_none_of_it(broker, name, bulk, position):
+    def refuse(_, message):
+        if message.getText() == BULK[position]:
+            raise jpype.JClass("jakarta.jms.MessageFormatRuntimeException")("rejected by policy")
+
+    interceptor = jpype.JProxy(activemq("broker.region.policy.MessageInterceptorStrategy"), dict={"process": refuse})
+    queue_on(broker, name).setMessageInterceptorStrategy(interceptor)
+    _, producer = bulk
+    with pytest.raises(JmsClientError, match="rejected by policy") as caught:
+        producer.send_many(BULK)
+    assert not isinstance(caught.value, SendError)
+    producer.send("later")
+    assert stored(broker, name) == ["later"]
+
+
+@pytest.mark.parametrize(
+    ("direction", "step"),
+    [*(("from the client", step) for step in range(len(BULK) + 2)), *(("from the broker", step) for step in range(len(BULK) + 1))],
+)
+def test_cut_in_a_bulk_send_is_in_doubt_only_at_the_commit(broker, name, bulk, direction, step):
+    (proxy, producer), seen = bulk, []
+
+    def cut(way, kind, data):
+        if way != direction or kind not in (TRANSACTION, TEXT_MESSAGE, RESPONSE):
+            return data
+        seen.append(kind)
+        return None if len(seen) == step + 1 else data
+
+    proxy.on_command = cut
+    is_at_commit = step == len(BULK) + (direction == "from the client")
+    if is_at_commit:
+        with pytest.raises(SendError) as caught:
+            producer.send_many(BULK)
+        assert len(caught.value.in_doubt) == len(BULK)
+    else:
+        producer.send_many(BULK)  # the messages are known to be unsent, so they go out on the next connection
+    assert len(seen) > step
+    assert stored(broker, name) == ([] if is_at_commit and direction == "from the client" else BULK)
+
+
+def test_bulk_send_to_a_queue_that_blocks_keeps_its_order_and_holds_up_no_other(broker, url, name, bulk):
+    lines, received = [str(number).ljust(2000) for number in range(60)], []
+    usage = queue_on(broker, name).getMemoryUsage()
+    usage.setLimit(40_000)
+    broker.getSystemUsage().setSendFailIfNoSpace(False)
+    try:
+        with connect(url) as connection, ThreadPoolExecutor() as pool:
+            producer = connection.create_session().create_producer(name)
+            producer.send("first")
+            sending = pool.submit(producer.send_many, lines)
+            wait_until(usage.isFull)
+            connection.send(f"{name}.other", "accepted")
+            connection.create_session().create_consumer(name, listener=lambda message: received.append(message.text))
+            sending.result(TIMEOUT)
+            wait_until(lambda: len(received) > len(lines))
+    finally:
+        broker.getSystemUsage().setSendFailIfNoSpace(True)
+    assert received == ["first", *lines]
+    wait_until(lambda: usage.getUsage() == 0)
 
 
 def test_message_whose_commit_was_refused_is_redelivered_in_order(broker, url, name):
