@@ -19,6 +19,7 @@ import bench_amqp
 import bench_artemis
 import bench_artemis_untargeted
 import bench_backlog
+import bench_bulk
 import bench_burst
 import bench_compact
 import bench_console
@@ -62,6 +63,7 @@ MODULES = (
     bench_steps,
     bench_outbox,
     bench_sends,
+    bench_bulk,
     bench_frameworks,
     bench_inbox,
     bench_console,

@@ -28,7 +28,7 @@ ROWS = 10_000
 
 
 @cache
-def _database() -> str:
+def database_url() -> str:
     if (programs := postgresql_programs()) is None:
         raise BenchmarkSkipped("PostgreSQL is not installed")
     server = PostgresqlServer(programs)
@@ -56,7 +56,7 @@ def rabbitmq_url() -> str:
 def _servers(size: Size) -> Iterator[tuple[psycopg.Connection, Connection, Queue]]:
     queue = Queue(f"outbox-{uuid4().hex}")
     with (
-        psycopg.connect(_database(), autocommit=True) as database,
+        psycopg.connect(database_url(), autocommit=True) as database,
         connect("embedded:" if size is QUICK else rabbitmq_url()) as broker,
     ):
         broker.create_session().create_producer(queue)
@@ -68,7 +68,7 @@ def _servers(size: Size) -> Iterator[tuple[psycopg.Connection, Connection, Queue
 def relay(size: Size, *, keys: int = 0, long_backlog: bool = False, delayed: bool = False) -> float:
     """Return the rows per second for the first 10,000 rows."""
     rows = min(ROWS, size.messages)
-    with _servers(size) as (database, broker, queue), Outbox(_database()) as outbox:
+    with _servers(size) as (database, broker, queue), Outbox(database_url()) as outbox:
         outbox.create_tables()
         outbox.send(queue, BODY, connection=database, key=0 if keys else None)
         database.execute(

@@ -70,6 +70,7 @@ SETTINGS = {
 READ_AHEAD_CASES = {"": 1.5, ", 1 in 50 persistent": 1.2, ", consumerWindowSize=0": 0.9, ", Redis 1 ms away": None, ", AMQP": None}
 """The gain to reach, by the end of the kind's name."""
 SETTINGS |= {f"read ahead{case}": {"non_persistent": "read_ahead"} for case in READ_AHEAD_CASES}
+SETTINGS["read ahead, batch=100"] = {"non_persistent": "read_ahead", "batch": 100}
 WORK = {f"{milliseconds} ms of work,": milliseconds / 1000 for milliseconds in (8, 14, 20, 30)}
 """The seconds for which a handler works before it sends, by the kind."""
 _workers: dict[tuple[object, ...], BenchWorker] = {}
@@ -145,11 +146,11 @@ def url_of(contender: str, kind: str, port: int) -> str:
 
 
 @cache
-def release_path() -> str:
-    """Return the PYTHONPATH for a worker of the earlier release."""
+def release_path(commit: str) -> str:
+    """Return the PYTHONPATH for a worker of an earlier release."""
     folder = Path(_resources.enter_context(tempfile.TemporaryDirectory()))
     try:
-        extract_library(RELEASE_COMMIT, folder)
+        extract_library(commit, folder)
     except CommitError as error:
         raise BenchmarkSkipped(str(error)) from error
     return os.pathsep.join(map(str, (folder, folder / "backends", Path(__file__).parents[2])))
@@ -169,7 +170,7 @@ def start_worker(
             command = [sys.executable, __file__, kind, url_of(contender, kind, port), f"{history_port}/{database}"]
     except NotAvailable as reason:
         raise BenchmarkSkipped(str(reason)) from reason
-    environment = os.environ | ({"PYTHONPATH": release_path()} if contender == RELEASE else {})
+    environment = os.environ | ({"PYTHONPATH": release_path(RELEASE_COMMIT)} if contender == RELEASE else {})
     process = stack.enter_context(subprocess.Popen([*map(str, command + rest)], stdout=log, stderr=log, env=environment))
     stack.callback(process.kill)
     return process
@@ -387,6 +388,20 @@ RATIOS += tuple(
 )
 RATIOS += (
     Ratio(
+        name="Artemis 5 ms away, Java client: read ahead with Redis and batch=100, to Spring JMS with prefetch and DUPS_OK",
+        ours=partial(rate, "read ahead", "read ahead, batch=100", 5, "nothing"),
+        theirs=partial(rate, "spring with prefetch and DUPS_OK", "no read ahead", 5, "nothing"),
+        target=1.5,
+        pairs=3,
+    ),
+    Ratio(
+        name=f"Artemis 5 ms away, Java client: transacted handlers wait 5 ms, to {RELEASE}",
+        ours=partial(rate, "transacted", "transacted", 5, "wait"),
+        theirs=partial(rate, RELEASE, "transacted", 5, "wait"),
+        target=1.0,
+        pairs=3,
+    ),
+    Ratio(
         name="Artemis 1 ms away: order_by as the active replica, to ordered=False",
         ours=partial(rate, "elected", "AMQP elected", 1, "nothing"),
         theirs=partial(rate, "unelected", "AMQP unelected", 1, "nothing"),
@@ -420,7 +435,7 @@ def work(kind: str, url: str, database: str, queue: str, handler: str, concurren
             finish(json.loads(delivery.message.body), delivery)
 
     source = f"{queue}?readAheadAllowed=YES" if kind.startswith("read ahead") else queue
-    function = {"async": book_async, "batch": book_batch}.get(kind, book)
+    function = book_batch if "batch" in kind else book_async if kind == "async" else book
     worker.trigger(source, **{"concurrency": int(concurrency), **SETTINGS.get(kind, {})})(function)
     worker.run()
 
