@@ -12,6 +12,9 @@ ENDED_WITH = "ended with "
 UNRECORDED = "was not called in this run and has no record"
 NOT_CALLED = "was not called, because"
 UNPROVEN = "may have taken effect. Its lookup has found nothing, but"
+REJECTED = "needs another decision, because the worker has rejected the result"
+BEFORE_REJECTION = ". Before that, it "
+"""Separates a rejection from the note that the step had before the answer."""
 
 
 class StepDoubt(Enum):
@@ -35,6 +38,11 @@ _DOUBTS = {
     NOT_CALLED: StepDoubt.UNCALLED,
     UNPROVEN: StepDoubt.OTHER_QUESTION,
 }
+
+
+def is_rejection(note: str | None) -> bool:
+    """Return whether a note says that a person's result did not fit. Its doubt is `OTHER`, so the step waits for a person."""
+    return (note or "").startswith(REJECTED)
 
 
 def doubt_in_note(note: str | None) -> StepDoubt:

@@ -24,6 +24,7 @@ from jmsclient.concurrency.queries import start_query
 from jmsclient.errors import ConfigurationError, JmsClientError, UnsupportedFeatureError
 from jmsclient.operations.console.actions import ActionRequest
 from jmsclient.operations.console.keys import MessageKey
+from jmsclient.operations.console.live_rows import ShownRows
 from jmsclient.operations.console.service import ConsoleService
 from jmsclient.operations.console.text import Json
 from jmsclient.web.access import ConsoleAccess
@@ -78,6 +79,7 @@ class ConsoleApplication:
             Route("/api/events", self._events),
             Route("/api/session", self._session, methods=["POST"]),
             Route("/api/act", self._action, methods=["POST"]),
+            Route("/api/current", partial(self._query, ShownRows, service.live.current), methods=["POST"]),
             Route("/api/drop-preview", partial(self._query, ActionRequest, service.preview_drop), methods=["POST"]),
             *(Route(f"/api/{name}", partial(self._view, view)) for name, view in views.items()),
             *(_file_route(path) for path in (Path(__file__).parent / "page").iterdir() if path.suffix in MEDIA_TYPES),

@@ -6,6 +6,8 @@ import re
 import pytest
 
 from jmsclient.history import open_history
+from jmsclient.history.step_decisions import read_ledger
+from jmsclient.history.step_notes import REJECTED
 from jmsclient.history.steps import Ledger, StoredRefusal, StoredStep
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
@@ -182,3 +184,12 @@ def test_steps_that_have_outlived_their_entry_are_shown_counted_and_traced(jmscl
     assert json.loads(jmsclient("history", "stats", "--format", "json", *HISTORY).stdout)["steps"] == 1
     [line] = json_lines(jmsclient("trace", "17", "--format", "json", *HISTORY).stdout)
     assert (line["what"], line["step"]) == ("step is done", "pay")
+
+
+def test_commands_offer_both_answers_after_a_rejected_result(jmsclient, history):
+    record(history, pay=TIMED_OUT)
+    assert "if the worker rejects" in jmsclient("in-doubt", "decide", "17", "--done", "--result", "17", *HISTORY).stderr
+    ledger = read_ledger(history, "pay", "17")
+    history.exchange([rules.misfit(ledger, "pay", ledger.steps["pay"], f"{REJECTED} from ada").replacement("pay", "17")])
+    assert "--not-done" in jmsclient("in-doubt", "show", "17", *HISTORY).stdout
+    assert jmsclient("in-doubt", "decide", "17", "--not-done", *HISTORY).returncode == 0

@@ -201,7 +201,8 @@ def test_outbox_message_with_our_key_is_another_message(shop, act, state):
     key = await_results(shop, "95", ("book", "completed", True), ("book", "refused", True))["items"][1]["key"]
     assert shop.act(act, key, **({"yes": True} if act == "retry" else {}))["whole"]
     shop.history.outbox.settle(queue, "relay", [row[0] for row in shop.history.outbox.take(queue, "relay", 60)], {})
-    (ours,) = await_results(shop, "95", ("book", "completed", True))["items"]
+    dropped = [("book", "dropped", True)] if act == "drop" else []
+    ours, *_ = await_results(shop, "95", ("book", "completed", True), *dropped)["items"]
     assert "ada" not in [step["text"][:3] for step in ours["steps"]]
     assert shop.get("message", key=key)["state"] == state
 
@@ -295,7 +296,7 @@ def test_page_offers_no_action_on_another_services_topic_letter_or_search_in_hid
     add_their_letter(shop, "topic:///news")
     page = visit(shop.address)
     page.goto(f"{shop.address}#/find")
-    wait_for_text(page, "part of the id or a property")
+    wait_for_text(page, "part of the id or of the error, or a property")
     assert "body" not in page.get_by_role("main").inner_text()
     search(page, "95")
     page.locator(".rows a", has_text="another service").click()

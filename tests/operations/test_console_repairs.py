@@ -1,4 +1,4 @@
-"""An operator finds, retries, drops and frees messages in a real browser, on Artemis with Redis (OP-9, OP-11)."""
+"""An operator finds, retries, drops and frees messages in a real browser, on real brokers with Redis (OP-9, OP-11)."""
 
 from uuid import uuid4
 
@@ -45,7 +45,7 @@ def test_search_opens_only_the_answer_which_is_then_retried(shop, visit):
     page = visit(shop.address)
     page.goto(f"{shop.address}#/find/{key}")
     wait_for_text(page.locator(".left"), f"No message of this service was found under the id “{key}”.")
-    wait_for_text(page.locator(".rows"), "Dead letter in book, partial match")
+    wait_for_text(page.locator(".rows li", has_text="Dead letter in book"), "partial match")
     wait_for_text(page.locator(".right"), "Choose a message.")
     page.goto(f"{shop.address}#/find/2{key}")
     shop.bug_fixed = True
@@ -69,6 +69,32 @@ def test_each_error_text_is_retried_or_dropped_by_itself(shop, visit):
     press_and_confirm(page, "Drop all 1", "Drop")
     wait_for_text(page.locator(".right .rows"), "dropped")
     assert [group["texts"] for group in own_groups(shop, 1)] == [[["no stock left", 1]]]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("broker", ["rabbitmq4_url", "shipped_classic"])
+def test_dead_letters_are_repaired_on_rabbitmq_and_through_classics_java_client(broker, request, open_shop, redis_url, visit):
+    server, queue = request.getfixturevalue(broker), f"live.{uuid4().hex}"
+    shop = open_shop(getattr(server, "java_url", server), queue=queue, error_destination=f"{queue}.errors", history=redis_url)
+    shop.send("retried", "dropped", "kept", fails="key")
+    wait_until(lambda: shop.worker.triggers["book"].counters["completed"] == 3)
+    shop.bug_fixed = True
+    page = visit(shop.address)
+    page.goto(f"{shop.address}#/dead-letters")
+    if not shop.connection.capabilities.browse:
+        press(page, "Load dead letters")
+    page.get_by_label("Select dropped").check()
+    press_and_confirm(page, "Drop 1 selected message", "Drop")
+    wait_for_text(page.get_by_role("status"), "Forgot 1 key")
+    page.get_by_label("Select kept").check()
+    press(page, "Drop 1 selected message")
+    page.get_by_label("Keep the keys").check()
+    press(page.get_by_role("dialog"), "Drop")
+    wait_for_text(page.get_by_role("status"), "Kept 1 key")
+    press_and_confirm(page, "Retry all 1", "Retry")
+    wait_for_text(page, "The listed messages were")
+    shop.send("kept", "dropped", fails="key")
+    wait_until(lambda: shop.booked == ["retried", "dropped"])
 
 
 @pytest.mark.usefixtures("every_run_is_long")

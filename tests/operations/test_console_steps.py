@@ -53,7 +53,7 @@ def test_page_shows_the_step_and_takes_both_answers(open_shop, visit):
         assert dialog.is_visible()
     dialog.get_by_label("Result as JSON").fill('"R-17"')
     dialog.get_by_role("button", name="It happened").click()
-    wait_for_text(page.locator(".rows li", has_text="17"), "runs again")
+    wait_for_text(page.locator(".rows li", has_text="17"), "completed")
     wait_until(lambda: shop.booked == ["R-17"])
     click_link(page, "18")
     wait_for_text(article.locator("h1"), "18")

@@ -9,7 +9,7 @@ from typing import Any
 Visit = Callable[..., Any]
 
 
-def wait_for_text(within: Any, text: str) -> None:
+def wait_for_text(within: Any, text: str | re.Pattern[str]) -> None:
     within.get_by_text(text).filter(visible=True).first.wait_for()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import threading
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPMessage
 from pathlib import Path
@@ -18,8 +19,11 @@ import jmsclient
 from jmsclient import Message, Worker, WorkerOptions
 from jmsclient.destination import parse_destination
 from jmsclient.history import open_history
+from jmsclient.history.commands import Complete
+from jmsclient.history.outbox import OutboxQueue
 from jmsclient.jms.sending.outgoing import build_content
 from jmsclient.message.envelope import encode
+from jmsclient.outbox.records import new_content, to_record
 from jmsclient.trigger.state.parked_sends import with_outgoing
 from jmsclient.web.server import HttpServer
 from tests.support.waiting import wait_until
@@ -151,6 +155,17 @@ class Shop(ConsoleClient):
         copy = with_outgoing(encode(handled), "uuid", [(queue, sent)])
         self.history.park("book", id_, source="uuid", token="t", envelope=copy, reason="send_in_doubt")
         return onward
+
+    def refuse_in_outbox(self, id_: str, *, held: Sequence[str] = (), reason: str = "no such queue") -> None:
+        """Store an outbox message for `invoices` as refused, and others with its key as held behind it."""
+        invoices, outbox = parse_destination("invoices"), self.history.outbox
+        contents = [new_content(invoices, {"total": 7}, {"properties": {"uuid": uuid}}) for uuid in (id_, *held)]
+        outgoing = [to_record(invoices, content, id_) for content in contents]
+        self.history.exchange([Complete(trigger="book", id=f"sender of {id_}", token="t", outgoing=outgoing)])
+        queue = OutboxQueue("book", invoices.address)
+        outbox.settle(queue, "relay", [], {outbox.take(queue, "relay", 60)[0][0]: reason})
+        outbox.take(queue, "relay", 60)  # this holds the others
+        outbox.settle(queue, "relay", [], {})
 
     def make_in_doubt(self, *ids: str, **body: object) -> None:
         """Make the worker park these ids, as if a previous worker had been killed while handling them."""

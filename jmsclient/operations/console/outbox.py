@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import asdict
 from functools import cache
 
@@ -134,12 +134,13 @@ def reason_of(refusal: Refusal) -> str:
     return as_text(with_display_names(refusal.stored.reason))
 
 
-def group_rows(refusals: dict[MessageKey, Refusal]) -> list[Json]:
+def group_rows(refusals: dict[MessageKey, Refusal], count_held: Callable[[Iterable[Refusal]], int]) -> list[Json]:
     """Return one row per group, largest first. A row lists its keys, so that a bulk action covers only what the operator saw."""
     groups: dict[str, dict[MessageKey, Refusal]] = {}
     for key, refusal in refusals.items():
         groups.setdefault(group_of(refusal), {})[key] = refusal
-    return [_group_row(name, members) for name, members in sorted(groups.items(), key=lambda group: -len(group[1]))]
+    largest_first = sorted(groups.items(), key=lambda group: -len(group[1]))
+    return [_group_row(name, members) | {"held": count_held(members.values())} for name, members in largest_first]
 
 
 def _group_row(name: str, members: dict[MessageKey, Refusal]) -> Json:

@@ -12,8 +12,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 
 from jmsclient.destination import with_display_names
+from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import latest_warnings
-from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
+from jmsclient.history.outbox import APPLICATION
+from jmsclient.operations.console.dead_letter_index import BrokerCounts, DeadLetterIndex
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import DestinationMetrics
 from jmsclient.operations.console.outbox import OutboxCounts
@@ -125,6 +127,13 @@ class Overview:
         self._record_triggers(snapshots)
         return snapshots, "; ".join(failures) or None
 
+    def outbox_triggers(self) -> set[str]:
+        """Return the triggers that may have outbox messages, without a scan of the stores. Raises HistoryUnavailableError."""
+        rows = self._outbox.result_or_error(REFRESH_TIMEOUT)
+        if isinstance(rows, str):
+            raise HistoryUnavailableError(rows)
+        return {APPLICATION, *self.triggers, *(row["trigger"] for row in rows)}
+
     def sample(self) -> None:
         """Sample the destinations, so that the charts advance while the console has no viewers."""
         self._record_triggers(list(self._direct_processes()[0].values()))
@@ -151,7 +160,8 @@ class Overview:
     def _add_problems(self, view: Json, processes: Sequence[ProcessSnapshot], destinations: list[Json]) -> Json:
         alive = [item for item in processes if item.state == "alive"]
         with self._lock:
-            view["triggers"] = self._trigger_metrics.rows(alive)
+            triggers = self._trigger_metrics.rows(alive)
+            view["triggers"] = [row | {"has_history": self._deployment.has_history(row["key"])} for row in triggers]
             problems = find_problems(view, destinations)
             start_times = self._first_seen = self._start_times(problems, view["at"])
         view["unknown"] = unknown_parts(view, destinations)
@@ -175,10 +185,12 @@ class Overview:
         queues = [row for row in rows.values() if row["role"] == "errors"]
         is_exact = bool(queues) and all(row["messages_current"] is not None for row in queues)
         total: int = sum(row["messages_current"] or row["messages_at_least"] or 0 for row in queues)
-        if not total and not is_exact:
-            return None, False
         received = sum(row["messages_received"] or 0 for row in queues)  # not every broker reports it
         sent = sum(trigger["dead_lettered"] for process in processes for trigger in process.status["triggers"])
+        held = sum(row["messages_pending"] or 0 for row in queues)
+        self._letters.observe(BrokerCounts(total, received + sent, held) if is_exact else None)
+        if not total and not is_exact:
+            return None, False
         self._letters.refresh_if_small(total, received + sent)
         return total, is_exact
 

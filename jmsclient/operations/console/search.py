@@ -14,10 +14,11 @@ from jmsclient.operations.browse import properties_of
 from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.text import Json
+from jmsclient.operations.dead_letters import error_contains
 
 
 class Match(Enum):
-    """The reason why a stored message matches. `PART` is a part of its key, or a word of its body."""
+    """The reason why a stored message matches. `PART` is a part of its key, a word of its body, or a part of its error."""
 
     MESSAGE_ID = auto()
     KEY = auto()
@@ -38,7 +39,9 @@ class SearchText:
         """Whether the text has the form `NAME=VALUE`. An id in Base64 only ends with equals signs."""
         return "=" in self.text.strip("=")
 
-    def match(self, keys: Sequence[str], message: Message | None, message_id: str | None = None) -> Match | None:
+    def match(
+        self, keys: Sequence[str], message: Message | None, message_id: str | None = None, *, errors: Iterable[str] = ()
+    ) -> Match | None:
         """Return the best way in which the message with these keys matches, if any."""
         message_ids = (message_id,) if message is None else (message.message_id, properties_of(message).get(ORIGINAL_ID))
         if any(id_ in self.full_ids for id_ in message_ids):
@@ -50,7 +53,7 @@ class SearchText:
             return Match.FIELD
         if self.text.lower() in keys[0].lower() or (message is not None and self._contents.has_word(message, self.text)):
             return Match.PART
-        return None
+        return Match.PART if any(error_contains(self.text, error) for error in errors) else None
 
 
 class StoredMatch(NamedTuple):

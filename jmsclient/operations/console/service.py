@@ -16,6 +16,7 @@ from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
 from jmsclient.operations.console.deployment import Deployment, ProcessQuery, WorkerDeployment
 from jmsclient.operations.console.destinations import CHART_STEP, DestinationMetrics
+from jmsclient.operations.console.live_rows import LiveRows
 from jmsclient.operations.console.messages import PAGE_SIZE, MessageViews
 from jmsclient.operations.console.overview import Overview
 from jmsclient.operations.console.ownership import Ownership
@@ -45,6 +46,7 @@ class ConsoleService:
         self._overview = Overview(deployment, processes, destinations, letters, ownership)
         self._actions = ConsoleActions(deployment, processes, letters)
         self.messages = MessageViews(deployment, self._overview, letters, self._actions, contents, ownership)
+        self.live = LiveRows(deployment, self._overview, letters, self._actions)
         self._closed = threading.Event()
         self._thread = self._start_sampler()
 
@@ -71,6 +73,7 @@ class ConsoleService:
             return self._actions.perform(request, by)
         finally:
             self._overview.expire()
+            self.live.expire()
 
     def preview_drop(self, request: ActionRequest) -> Json:
         """Return the numbers of history keys that a drop concerns. See `ConsoleActions.preview_drop`."""

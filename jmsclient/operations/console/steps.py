@@ -6,6 +6,7 @@ import json
 
 from jmsclient.history import DocumentHistory, ParkedMessage, Step
 from jmsclient.history.step_decisions import steps_of
+from jmsclient.history.step_notes import is_rejection
 from jmsclient.operations.console.decisions import step_version
 from jmsclient.operations.console.text import Json, as_text
 from jmsclient.operations.shown_steps import shown_steps
@@ -35,4 +36,5 @@ def _row(step: Step, with_result: bool) -> Json:
         "needs_result": step.needs_result,
         "is_uncalled": step.is_uncalled,
         "has_returned": step.has_returned,
+        "is_rejected": is_rejection(step.note),
     }

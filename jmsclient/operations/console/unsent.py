@@ -5,10 +5,11 @@ They are only shown. A relay may be sending them, so the console's actions do no
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
-from jmsclient.history.outbox import BATCH_MESSAGES, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage
+from jmsclient.history.outbox import BATCH_MESSAGES, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage, Row
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.keys import MessageKey, digest
 from jmsclient.operations.console.outbox import REFUSED, key_of
@@ -27,29 +28,61 @@ class UnsentMessage(Refusal):
     """A message in the form of a refusal, whose reason says what it waits for."""
 
 
-@dataclass(frozen=True, slots=True)
-class WaitingQueue:
-    """An outbox queue with waiting messages, and the first batch of them."""
+class StoredQueue(NamedTuple):
+    """An outbox queue with its store and its counts."""
 
+    store: OutboxStore
+    queue: OutboxQueue
     backlog: OutboxBacklog
-    first: dict[MessageKey, UnsentMessage]
+
+    @property
+    def name(self) -> str:
+        """The id by which a page knows the queue."""
+        return digest(self.queue)
 
 
-def waiting_queues(deployment: Deployment) -> list[WaitingQueue]:
-    """Return the queues that have waiting messages, oldest first. Raises HistoryUnavailableError."""
-    queues = [WaitingQueue(backlog, _waiting(store, queue)) for store, queue, backlog in _backlogs(deployment) if backlog.waiting]
-    return sorted((queue for queue in queues if queue.first), key=lambda queue: -queue.backlog.age)
+class HeldMessages:
+    """The messages that wait behind refused ones. A retry or a drop of those sends them. Raises HistoryUnavailableError."""
+
+    def __init__(self, queues: Iterable[StoredQueue]) -> None:
+        self._rows = {each.queue: (each.store, each.store.held(each.queue)) for each in queues if each.backlog.held}
+        self._counts = Counter((queue, key) for queue, (_, rows) in self._rows.items() for _, key, _ in rows)
+
+    def count_behind(self, refusals: Iterable[Refusal]) -> int:
+        return sum(self._counts[each] for each in {(refusal.stored.queue, refusal.stored.key) for refusal in refusals})
+
+    def first(self, queue: OutboxQueue, limit: int | None = None) -> dict[MessageKey, UnsentMessage]:
+        if queue not in self._rows:
+            return {}
+        store, rows = self._rows[queue]
+        return _by_key(store, queue, rows[:limit], HELD)
+
+
+def stored_queues(deployment: Deployment, triggers: Collection[str] | None = None) -> list[StoredQueue]:
+    """Return each queue once, although two stores may use the same tables. Without `triggers`, Redis scans all its keys."""
+    unique = {
+        OutboxQueue(trigger, backlog.destination): (store, backlog)
+        for store in deployment.outboxes()
+        for trigger in (store.triggers() if triggers is None else sorted(triggers))
+        for backlog in store.backlog(trigger)
+    }
+    return [StoredQueue(store, queue, backlog) for queue, (store, backlog) in unique.items()]
+
+
+def first_waiting(stored: StoredQueue, limit: int | None = None) -> dict[MessageKey, UnsentMessage]:
+    """Return a queue's first waiting messages, and at most one batch. Raises HistoryUnavailableError."""
+    store, queue, backlog = stored
+    return _by_key(store, queue, store.peek(queue)[:limit], WAITING) if backlog.waiting else {}
 
 
 def unsent_by_key(deployment: Deployment, gaps: list[str]) -> dict[MessageKey, UnsentMessage]:
     """Return the held messages, and the first waiting and delayed ones. Add a sentence to `gaps` if there are more."""
     messages: dict[MessageKey, UnsentMessage] = {}
-    for store, queue, backlog in _backlogs(deployment):
-        waiting = _waiting(store, queue) if backlog.waiting else {}
-        held = [UnsentMessage(store, RefusedMessage(queue, *row, HELD)) for row in (store.held(queue) if backlog.held else ())]
-        messages |= waiting | {key_of(message): message for message in held}
-        if waiting and backlog.waiting > len(waiting):
-            name = short_name(without_brokers(queue.destination))
+    for stored in stored_queues(deployment):
+        waiting = first_waiting(stored)
+        messages |= waiting | HeldMessages([stored]).first(stored.queue)
+        if waiting and stored.backlog.waiting > len(waiting):
+            name = short_name(without_brokers(stored.queue.destination))
             gaps.append(f"Of the outbox for {name}, the search has read only the first {pluralize(len(waiting), 'message')}.")
     for store in deployment.outboxes():
         for trigger in store.triggers():
@@ -59,19 +92,8 @@ def unsent_by_key(deployment: Deployment, gaps: list[str]) -> dict[MessageKey, U
     return messages
 
 
-def _backlogs(deployment: Deployment) -> Iterator[tuple[OutboxStore, OutboxQueue, OutboxBacklog]]:
-    """Yield each queue once, although two stores may use the same tables."""
-    unique = {
-        OutboxQueue(trigger, backlog.destination): (store, backlog)
-        for store in deployment.outboxes()
-        for trigger in store.triggers()
-        for backlog in store.backlog(trigger)
-    }
-    return ((store, queue, backlog) for queue, (store, backlog) in unique.items())
-
-
-def _waiting(store: OutboxStore, queue: OutboxQueue) -> dict[MessageKey, UnsentMessage]:
-    messages = (UnsentMessage(store, RefusedMessage(queue, *row, WAITING)) for row in store.peek(queue))
+def _by_key(store: OutboxStore, queue: OutboxQueue, rows: Iterable[Row], reason: str) -> dict[MessageKey, UnsentMessage]:
+    messages = (UnsentMessage(store, RefusedMessage(queue, *row, reason)) for row in rows)
     return {key_of(message): message for message in messages}
 
 

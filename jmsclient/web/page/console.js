@@ -7,12 +7,13 @@ import { findView } from "./find.js";
 import { keepingFocus } from "./focus.js";
 import { inDoubtView } from "./in-doubt.js";
 import { emptyState, loadingState } from "./lists.js";
+import { staleSince } from "./live.js";
 import { nowView } from "./now.js";
 import { outboxView } from "./outbox.js";
 import { load, openStream, refresh, unlock } from "./server.js";
 import { storeToken } from "./session.js";
 import { clearLists, hashFor, page, render, wideScreen } from "./state.js";
-import { clockTime, number, shortNumber } from "./words.js";
+import { clockTime, dateTime, number, shortNumber } from "./words.js";
 
 const VIEWS = {
 	now: ["Now", nowView],
@@ -28,6 +29,7 @@ const STALE_AFTER_MS = 4500; // the data is marked as stale after this long with
 function drawPage() {
 	const { now: snapshot, path } = page;
 	const stale = !page.locked && Date.now() - page.updatedAt > STALE_AFTER_MS;
+	const age = snapshot && !stale && staleSince();
 	const service = snapshot && (snapshot.service ?? "Unnamed service");
 	if (service) patch($("brand"), [h("span", { title: service }, service)]);
 	patch(
@@ -54,6 +56,7 @@ function drawPage() {
 						? `No response since ${clockTime(snapshot.at)}. This data is out of date.`
 						: "The worker is not responding. Trying again.",
 				),
+		...(age ? [h("small", { class: "age" }, `${path[0] === "find" ? "Searched at" : "This list is as of"} ${dateTime(age)}`)] : []),
 	]);
 	document.body.className = snapshot && stale ? "silent" : "";
 	if (page.locked)
@@ -95,6 +98,13 @@ function revealOpenRow() {
 	row.querySelector("a").focus({ preventScroll: true });
 }
 
+/** Focus the row whose details were just closed, because a narrow screen has hidden its list meanwhile. */
+function returnToRow(key) {
+	const row = [...document.querySelectorAll("[data-row]")].find((candidate) => candidate.dataset.row === key);
+	row?.focus({ preventScroll: true });
+	row?.scrollIntoView({ block: "nearest" });
+}
+
 function pathOf(hash) {
 	try {
 		const path = hash.slice(2).split("/").filter(Boolean).map(decodeURIComponent);
@@ -120,12 +130,14 @@ function route() {
 		clearLists();
 	}
 	const openedDetails = path.length > page.path.length && !wideScreen.matches && path[0] !== "now";
+	const closed = !viewChanged && path.length < page.path.length && page.path.at(-1);
 	page.path = path;
 	if (path[0] === "find") $("find").q.value = path[1] ?? "";
 	render();
 	if (viewChanged || openedDetails) scrollTo(0, 0);
 	page.rowToReveal = path[0] === "now" && path[1];
 	revealOpenRow();
+	if (closed && !wideScreen.matches) returnToRow(closed);
 	load();
 }
 

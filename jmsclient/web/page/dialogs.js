@@ -98,7 +98,7 @@ export async function promptForResult({ title, text, required, yes = "It happene
 	const confirmed = await showDialog([
 		h("h2", { id: "asked" }, title),
 		h("p", null, text),
-		h("label", null, `Result as JSON${required ? "" : " (optional)"}`, h("input", { ...input, placeholder: '"a reference", or 17' })),
+		h("label", null, `Result as JSON${required ? "" : " (optional)"}`, h("input", { ...input, placeholder: "What the step's function would have returned" })),
 		h("div", { class: "choice" }, button("Cancel", close), button(yes, null, { type: "submit", class: "first" })),
 	]);
 	return confirmed ? $("result").value.trim() : null;

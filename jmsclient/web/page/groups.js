@@ -1,10 +1,11 @@
 /* Components for the views that group stuck messages, so that a whole group shares one explanation and one set of buttons. */
 
 import { h, icon, wrappable } from "./elements.js";
-import { listHeader, messageRows, splitView } from "./lists.js";
+import { countUnchanged, listHeader, messageRows, splitView } from "./lists.js";
+import { currentGroup, remaining } from "./live.js";
 import { messageView } from "./message.js";
 import { repairButtons } from "./repairs.js";
-import { chosenText, load, openReason, orderedGroups, textKey } from "./server.js";
+import { chosenText, load, openReason, orderedGroups } from "./server.js";
 import { hashFor, page } from "./state.js";
 import { number, pluralize } from "./words.js";
 
@@ -51,18 +52,15 @@ export function groupsView(title, state, describe, filter = { matches: () => tru
 	);
 }
 
-/** Return the number of a group's messages that have not been retried or dropped from this page. */
-const remaining = (group) => (page.handled.has(group.reason) ? 0 : group.count - (page.removed.get(group.reason) ?? 0));
-
 const groupRow = (group, { heading, source }, open) =>
 	h(
 		"li",
-		{ key: group.reason, class: page.handled.has(group.reason) && "gone" },
+		{ key: group.reason, class: !remaining(group) && "gone" },
 		h(
 			"a",
 			{ href: hashFor(page.path[0], group.reason), "data-row": group.reason, "aria-current": open && "true" },
 			h("span", { class: "what" }, wrappable(heading)),
-			h("span", { class: "count" }, page.handled.get(group.reason) ?? number(remaining(group))),
+			h("span", { class: "count" }, (!remaining(group) && page.handled.get(group.reason)) || number(remaining(group))),
 			hasTypicalText(group) && group.text && h("small", { class: "brief" }, group.text),
 			source && h("small", null, source),
 		),
@@ -71,16 +69,18 @@ const groupRow = (group, { heading, source }, open) =>
 /** Return whether most of the group's messages have its `text`, so that the text can stand for the group. */
 const hasTypicalText = (group) => group.text_count * 2 > group.count;
 
-/** Describe a group whose listed messages were all acted on. Only a refresh shows whether some have failed again. */
+/** Describe a group whose listed messages were all acted on. A dead letter that fails again counts as a new one. */
 const afterLastText = (group) =>
 	page.retried.has(group.reason)
-		? "The listed messages were retried or dropped. A retried one returns here if it fails again, so refresh the list."
-		: "The listed messages were dropped, or already handled.";
+		? "The listed messages were retried or dropped. A retried one returns here if it fails again."
+		: "The listed messages were dropped, or handled elsewhere.";
 
 function groupDetails(group, { heading, explanation, facts, all }, state) {
-	const share = `${number(group.text_count)} of ${number(group.count)} have this text. The list shows the other texts.`;
-	const ownText = (message) => (message.text !== group.text || !hasTypicalText(group)) && message.text;
 	const count = remaining(group);
+	const shown = chosenText() ? remaining(group, chosenText().text) : count;
+	const share = `${number(Math.min(count, remaining(group, group.text)))} of ${number(count)} have this text. The list shows the other texts.`;
+	const ownText = (message) => (message.text !== group.text || !hasTypicalText(group)) && message.text;
+	const heldText = ({ held }) => held > 0 && `${number(held)} held behind it`;
 	return h(
 		"article",
 		{ key: group.reason },
@@ -89,40 +89,45 @@ function groupDetails(group, { heading, explanation, facts, all }, state) {
 		h("p", { class: "lead" }, hasTypicalText(group) ? wrappable(group.text) : "The texts differ. The list shows each."),
 		explanation && h("p", { class: "facts" }, explanation),
 		hasTypicalText(group) && group.text_count < group.count && h("p", { class: "facts" }, share),
-		h("p", { class: "facts" }, count ? wrappable(`${pluralize(count, "message")} ${facts}`) : afterLastText(group)),
+		h(
+			"div",
+			{ class: "facts either" },
+			h("p", { class: !count && "spacer" }, wrappable(`${pluralize(count, "message")} ${facts}`)),
+			h("p", { class: count > 0 && "spacer" }, afterLastText(group)),
+		),
 		group.texts?.length > 1 && textFilter(group),
-		all && (chosenText() ? textActions(state, all, chosenText()) : groupActions(state, all, count)),
+		all && groupActions(state, chosenText() ? { ...all, text: chosenText().text } : all, shown, group),
 		group.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, group.traceback)],
 		h("h2", null, "Messages"),
 		messageRows(
 			(message) => hashFor(page.path[0], group.reason, message.key),
-			(message) => [ownText(message), message.hint].filter(Boolean).join(" · "),
+			(_, listed) => [ownText(listed), heldText(listed), listed.hint].filter(Boolean).join(" · "),
 			true,
+			page.live ? Math.max(0, shown - countUnchanged(page.list?.items)) : Infinity,
 		),
 	);
 }
 
 /** Return a control that limits the group's list and buttons to one of its most common error texts. */
-function textFilter({ reason, texts }) {
+function textFilter(group) {
+	const { reason, texts, distinct_texts: distinct } = group;
 	const onchange = ({ target }) => {
 		page.errorText = target.selectedIndex ? { reason, text: texts[target.selectedIndex - 1][0] } : null;
 		load();
 	};
-	const option = ([text, count]) => h("option", { selected: text === chosenText()?.text }, `${text || "(no text)"} (${number(count)})`);
+	const option = ([text]) => h("option", { selected: text === chosenText()?.text }, `${text || "(no text)"} (${number(remaining(group, text))})`);
 	const control = h("select", { "aria-label": "Filter by error text", onchange }, h("option", null, "All texts"), texts.map(option));
-	return h("div", { key: "texts", class: "filter" }, control);
-}
-
-function textActions(state, all, chosen) {
-	const handled = page.list?.items?.filter((message) => page.handled.has(message.key)).length;
-	const count = page.handled.has(textKey(chosen)) || !page.list?.items ? 0 : page.list.total - handled;
-	return groupActions(state, { ...all, text: chosen.text }, count);
+	const note = `The filter has the ${texts.length} most common of ${number(distinct)} texts. The search finds every text.`;
+	return [h("div", { key: "texts", class: "filter" }, control), distinct > texts.length && h("p", { key: "more texts", class: "facts" }, note)];
 }
 
 /** Return the buttons for the selected messages, or else for `all`, which selects the group's `count` listed messages. */
-function groupActions(state, all, count) {
-	const keys = [...page.selected];
-	if (keys.length) return repairButtons(state, { on: keys }, pluralize(keys.length, "selected message"), { bulk: true });
-	const name = count ? `all ${number(count)}` : "all";
-	return repairButtons(state, all.reason ? { ...all, count } : all, name, { bulk: true, disabled: !page.reasons.complete || !count });
+function groupActions(state, all, count, group) {
+	const keys = [...page.selected.keys()];
+	if (keys.length) {
+		const held = (page.list?.items ?? []).reduce((sum, row) => sum + (page.selected.has(row.key) ? (row.held ?? 0) : 0), 0);
+		return repairButtons(state, { on: keys }, pluralize(keys.length, "selected message"), { bulk: true, held });
+	}
+	const options = { bulk: true, disabled: !page.reasons.complete || !count, held: currentGroup(group).held };
+	return repairButtons(state, all.reason ? { ...all, count } : all, count ? `all ${number(count)}` : "all", options);
 }

@@ -1,34 +1,50 @@
-/* Components for message lists and the details pane. A list is reloaded only at the user's request. */
+/* Components for message lists and the details pane. live.js keeps their rows current. */
 
 import { button, h, icon, memoize, withVisibleSpaces } from "./elements.js";
-import { loadMore, newMessageCount, openReason, refresh } from "./server.js";
+import { currentRow, outcomeOf } from "./live.js";
+import { loadMore, refresh } from "./server.js";
 import { page, render } from "./state.js";
-import { dateTime, number } from "./words.js";
+import { dateTime, isSuspended, number } from "./words.js";
 
-/** Return the rows of `page.list`. `hrefOf` returns a message's link, and `subtitleOf` the second line of its row. */
-export function messageRows(hrefOf, subtitleOf, selectable) {
+/**
+ * Return the rows of `page.list`. `hrefOf` returns a message's link, and `subtitleOf` the second line of its row.
+ * `unlisted` is the most messages that the list can still have beyond its rows.
+ */
+export function messageRows(hrefOf, subtitleOf, selectable, unlisted = Infinity) {
 	const { list } = page;
 	if (!list || list.pending) return loadingState();
 	if (list.error) return errorState(list.error);
-	const rows = list.items.map((message) => {
-		const rowState = [page.handled.get(message.key), page.selected.has(message.key), page.message?.key === message.key];
-		return memoize(message, rowState, () => messageRow(message, hrefOf(message), subtitleOf(message), selectable, ...rowState));
-	});
-	const remaining = page.handled.has(openReason()?.reason) ? 0 : list.total - list.items.length;
-	const total = (list.exact === false ? "about " : "") + number(list.total);
+	const more = Math.min(list.total - list.items.length, unlisted);
+	const total = (list.exact === false ? "about " : "") + number(list.items.length + more);
 	return [
-		h("ul", { class: "rows" }, rows),
-		remaining > 0 && h("p", { class: "next" }, button(`Show ${Math.min(100, remaining)} more of ${total}`, loadMore)),
+		rowList(list.items, hrefOf, subtitleOf, selectable),
+		more > 0 && h("p", { class: "next" }, button(`Show ${Math.min(100, more)} more of ${total}`, loadMore)),
 	];
 }
 
-export function messageRow(message, href, subtitle, selectable, outcome, checked, open) {
+/** Return listed messages as they are now. `subtitleOf` also gets the listed row, and its height must not depend on the state. */
+export function rowList(items, hrefOf, subtitleOf, selectable = false) {
+	const rows = items.map((listed) => {
+		const rowState = [outcomeOf(listed), page.selected.has(listed.key), page.message?.key === listed.key];
+		const changes = [JSON.stringify(page.live?.rows[listed.key]), isSuspended(listed.trigger), rowState[2] && page.message.state];
+		return memoize(listed, [...rowState, ...changes], () => {
+			const message = currentRow(listed);
+			return messageRow(message, hrefOf(message), subtitleOf(message, listed), selectable, ...rowState);
+		});
+	});
+	return h("ul", { class: "rows" }, rows);
+}
+
+/** Return the number of listed rows that are still what their list says. */
+export const countUnchanged = (items = []) => items.filter((row) => !outcomeOf(row) && currentRow(row).state === row.state).length;
+
+function messageRow(message, href, subtitle, selectable, outcome, checked, open) {
 	const box = {
 		type: "checkbox",
 		checked,
 		disabled: Boolean(outcome),
 		"aria-label": `Select ${message.id}${message.trigger && ` in ${message.trigger}`}`,
-		onchange: () => toggleSelection(message.key),
+		onchange: () => toggleSelection(message),
 	};
 	return h(
 		"li",
@@ -44,8 +60,8 @@ export function messageRow(message, href, subtitle, selectable, outcome, checked
 	);
 }
 
-function toggleSelection(key) {
-	page.selected.has(key) ? page.selected.delete(key) : page.selected.add(key);
+function toggleSelection({ key, seen }) {
+	page.selected.has(key) ? page.selected.delete(key) : page.selected.set(key, seen);
 	render();
 }
 export const loadingState = () => h("p", { class: "none wait" }, "Loading…");
@@ -65,9 +81,9 @@ export const selectionBar = (...buttons) =>
 
 /** Return the refresh button, which shows the number of new messages. Rows are not added automatically, so they never shift. */
 export function refreshButton() {
-	const newCount = newMessageCount();
+	const newCount = page.live?.added ?? 0;
 	return button(newCount > 0 ? `${number(newCount)} new, show` : "Refresh", refresh, {
-		class: newCount > 0 ? "" : "plain",
+		class: newCount > 0 ? "refresh" : "refresh plain",
 		"data-control": "refresh",
 	});
 }

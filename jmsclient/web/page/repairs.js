@@ -4,6 +4,7 @@ import { promptForDestination, promptForKeys, showStatus } from "./dialogs.js";
 import { button, h } from "./elements.js";
 import { openReason, performAction } from "./server.js";
 import { query } from "./session.js";
+import { page } from "./state.js";
 import { otherServiceWarning, pluralize } from "./words.js";
 
 const CONSEQUENCES = {
@@ -48,14 +49,15 @@ async function dropAskingAboutKeys(action, confirmation) {
 }
 
 /** Return the buttons for the messages of `selection`, which have the given state. Retrying one message needs no confirmation,
-    unless it is in another service's group. */
-export function repairButtons(state, selection, name, { bulk = false, disabled = false, group = openReason() } = {}) {
+    unless it is in another service's group, or `held` messages follow it. */
+export function repairButtons(state, selection, name, { bulk = false, disabled = false, group = openReason(), held = 0 } = {}) {
 	const texts = CONSEQUENCES[state];
 	const warning = otherServiceWarning(group);
-	const warned = (text) => `${warning} ${text}`.trim();
+	const heldText = held > 0 ? `That also sends ${pluralize(held, "held message")}.` : "";
+	const warned = (text) => `${warning} ${text} ${heldText}`.trim();
 	const label = (verb) => (bulk ? `${verb} ${name}` : verb);
 	const confirmation = (verb, text) => ({ title: `${verb} ${name}?`, yes: verb, text: warned(text) });
-	const retry = () => retryAskingAboutDoubt({ act: "retry", ...selection }, (bulk || warning) && confirmation("Retry", texts.retry));
+	const retry = () => retryAskingAboutDoubt({ act: "retry", ...selection }, (bulk || warning || held > 0) && confirmation("Retry", texts.retry));
 	const drop = () => (state === "refused" ? performAction : dropAskingAboutKeys)({ act: "drop", ...selection }, confirmation("Drop", texts.drop));
 	async function redirect() {
 		const to = await promptForDestination({ title: `Retry ${name} to another destination?`, text: warned(texts.redirect) });
@@ -68,7 +70,7 @@ export function repairButtons(state, selection, name, { bulk = false, disabled =
 	}
 	return h(
 		"div",
-		{ class: "choice" },
+		{ class: `choice${bulk ? " bulk" : ""}${bulk && page.selected.size ? " pinned" : ""}` },
 		button(label("Retry"), retry, { class: !warning && "first", disabled }),
 		button("Retry to…", redirect, { disabled }),
 		button(label("Drop"), drop, { disabled }),

@@ -2,6 +2,7 @@
 
 import { announce, confirmAction, showStatus } from "./dialogs.js";
 import { $ } from "./elements.js";
+import { keepCurrent, outcomeOf } from "./live.js";
 import { get, post, signIn } from "./session.js";
 import { LISTS, clearLists, page, render, wideScreen } from "./state.js";
 import { number } from "./words.js";
@@ -53,53 +54,10 @@ function onOverview(overview) {
 		if (fresh && !previous.has(problem.key) && problem.level === "wrong") announce(`New: ${problem.title}.`);
 		page.problems.set(problem.key, { ...problem, fresh });
 	}
-	const settled = Object.values(LISTS).some(({ count }) => (overview.counts[count] ?? Infinity) < page.now?.counts[count]);
 	Object.assign(page, { now: overview, updatedAt: Date.now() });
-	if (page.listed) page.listed.lowest = Math.min(page.listed.lowest, currentCount() ?? Infinity);
 	showProgress();
 	justSignedIn = false;
-	if (Date.now() > nextReloadAt && (settled || movesByItself(page.message))) reloadMessage();
-	render();
-}
-
-const MOVING_STATES = ["decided", "running", "waiting", "behind", "unsent", "requeued", "retrying", "abandoned"];
-const movesByItself = (message) =>
-	MOVING_STATES.includes(message?.state) || message?.waits_for === "rerun" || message?.recorded_steps?.some((step) => step.state === "unfinished");
-const currentCount = () => page.now?.counts[LISTS[page.path[0]]?.count];
-
-/** Remember the size of a list once it has been loaded completely. The broker may also count messages that it does not list. */
-function rememberListSize() {
-	const { reasons, list } = page;
-	const size = LISTS[page.path[0]]?.groups ? reasons?.complete && !reasons.more && reasons.read : list?.total;
-	if (!page.listed && Number.isInteger(size)) page.listed = { count: Math.max(size, currentCount() ?? 0), lowest: Infinity };
-}
-
-/** Return how many messages the list is known to lack. A count alone proves nothing, because it dips while the console reads a
-    queue, and may lag behind an action. */
-export function newMessageCount() {
-	if (!page.listed) return 0;
-	const { count, lowest } = page.listed;
-	const removed = [...page.removed.values()].reduce((sum, value) => sum + value, 0);
-	return Math.max(0, currentCount() - Math.max(count - removed, Math.min(count, lowest)));
-}
-
-let nextReloadAt = 0;
-/** Reload the open message. The slower the request is, the longer the delay before the next automatic reload. */
-async function reloadMessage() {
-	const { message } = page;
-	if (!message?.key) return;
-	const started = Date.now();
-	nextReloadAt = Infinity;
-	const response = await get("message", { key: message.key }).catch(() => message);
-	nextReloadAt = Date.now() + Math.min(15000, 20 * (Date.now() - started));
-	if (page.message?.requestKey === message.requestKey && !(page.message.requestedAt > started))
-		page.message = {
-			...response,
-			requestKey: message.requestKey,
-			requestedAt: started,
-			content: response.content ?? message.content,
-			hint: response.hint || message.hint,
-		};
+	keepCurrent();
 	render();
 }
 
@@ -113,7 +71,7 @@ async function loadSlot(slot, name, query = {}) {
 	placeholder.pending = get(name, query)
 		.catch((error) => ({ error: error.message, status: error.status }))
 		.then((response) => {
-			if (page[slot] === placeholder) page[slot] = { ...response, requestKey };
+			if (page[slot] === placeholder) page[slot] = { ...response, requestKey, loadedAt: Date.now() };
 			render();
 		});
 	render();
@@ -133,7 +91,6 @@ export async function load() {
 	const query = { "in-doubt": {}, find: first && { q: first } }[view] ?? (reason && (chosenText() ?? { reason }));
 	await loadSlot("list", query && (LISTS[view]?.messages ?? view), query);
 	if (path !== page.path) return;
-	rememberListSize();
 	const items = LISTS[view]?.groups ? [] : (page.list?.items ?? []);
 	const key =
 		(view === "in-doubt" ? first : second) ??
@@ -163,7 +120,7 @@ async function loadMoreReasons() {
 	const response = await get("reasons", { more: "" }).catch((error) => ({ error: error.message, status: error.status, items: [] }));
 	if (page.reasons !== reasons) return;
 	const items = new Map([...reasons.items, ...response.items].map((group) => [group.reason, group]));
-	page.reasons = { ...response, requestKey: reasons.requestKey, items: [...items.values()] };
+	page.reasons = { ...response, requestKey: reasons.requestKey, loadedAt: Date.now(), items: [...items.values()] };
 	if (chosenText()) page.errorText = page.list = null;
 	if (page.list?.items?.length < Math.min(100, openReason()?.count) && !page.selected.size && !page.handled.size) page.list = null;
 	if (page.list?.items) page.list.total = Math.max(page.list.total, openReason()?.count ?? 0);
@@ -175,12 +132,13 @@ async function loadMoreReasons() {
 export async function loadMore() {
 	const { list } = page;
 	const [name, query] = JSON.parse(list.requestKey);
-	const after = list.items.filter((row) => !page.handled.has(row.key)).length;
+	const after = list.items.filter((row) => name === "find" || !outcomeOf(row)).length;
 	const next = await get(name, { ...query, after }).catch((error) => showStatus(error.message, true));
 	if (!next || page.list !== list) return;
 	const knownKeys = new Set(list.items.map((row) => row.key));
 	const items = [...list.items, ...next.items.filter((row) => !knownKeys.has(row.key))];
 	page.list = { ...list, items, total: items.length + next.total - after - next.items.length };
+	if (page.live) page.live.unlisted = undefined;
 	render();
 }
 
@@ -226,25 +184,17 @@ function showProgress() {
 
 const OUTCOMES = { new: "runs again", duplicate: "marked done", send: "sends again", retry: "requeued", drop: "dropped" };
 
-/** Return the key in `page.handled` for the messages of a group that have one error text. */
-export const textKey = ({ reason, text }) => `${reason} ${text}`;
-
-/** Mark the handled messages. `reason` is the group that was open when the action began. */
+/** Mark the handled messages until a poll shows their new state. `reason` is the group that was open when the action began. */
 function onActionDone(action, response, reason) {
 	const isLastStep = action.step && page.message && page.message.recorded_steps?.filter((step) => step.state === "unfinished").length === 1;
 	const outcome = OUTCOMES[isLastStep ? "new" : action.act];
 	const kept = new Set(response.kept); // these were sent, but are still listed
 	if (outcome) for (const key of response.done) if (!kept.has(key)) page.handled.set(key, outcome);
-	const gone = (response.gone ?? []).filter((key) => !page.handled.has(key)); // a later bulk action must not count these
-	for (const key of gone) page.handled.set(key, "already handled");
+	for (const key of response.gone ?? []) if (!page.handled.has(key)) page.handled.set(key, "already handled");
+	if (outcome && response.count) page.handled.set(reason, outcome);
 	if (action.act === "retry" && response.count) page.retried.add(reason);
-	if (outcome) page.removed.set(reason, (page.removed.get(reason) ?? 0) + response.count - kept.size + gone.length);
-	const group = page.reasons?.items?.find((item) => item.reason === reason);
-	if (group && ((action.reason && action.text === undefined && response.whole) || page.removed.get(reason) >= group.count)) page.handled.set(reason, outcome);
-	if (action.text !== undefined && response.whole) page.handled.set(textKey(action), outcome);
-	if (page.listed) page.listed.lowest = Infinity;
 	page.selected.clear();
 	showStatus(response.text, !response.whole);
-	reloadMessage();
+	keepCurrent(true);
 	render();
 }

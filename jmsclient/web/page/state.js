@@ -13,18 +13,18 @@ export const page = {
 	reasons: null,
 	message: null,
 	holders: null,
-	listed: null, // { count, lowest }: the size of the view's list when it was loaded, and the lowest count that the overview has shown
-	selected: new Set(),
+	live: null, // the latest poll's answer about the listed rows, see live.js
+	generation: 0, // changes whenever the answer to a running poll would be out of date
+	selected: new Map(), // each selected key, with the `seen` value that its row had then
 	handled: new Map(), // the outcome of each message or group that was acted on since the lists were loaded
-	removed: new Map(), // the number of those messages in each group, including the messages that are not loaded
 	retried: new Set(), // the groups in which some of those messages were retried
 };
 
-/** For each view with a list: its count in the overview, and the endpoints of its groups and of its messages. */
+/** For each view with a list: the endpoints of its groups and of its messages. */
 export const LISTS = {
-	"in-doubt": { count: "in_doubt", messages: "in-doubt" },
-	"dead-letters": { count: "dead_letter", groups: "reasons", messages: "dead-letters" },
-	outbox: { count: "refused", groups: "outbox", messages: "refused" },
+	"in-doubt": { messages: "in-doubt" },
+	"dead-letters": { groups: "reasons", messages: "dead-letters" },
+	outbox: { groups: "outbox", messages: "refused" },
 };
 
 export const render = () => dispatchEvent(new Event("render"));
@@ -32,9 +32,8 @@ export const hashFor = (...path) => "#/" + path.map(encodeURIComponent).join("/"
 export const wideScreen = matchMedia("(min-width: 900px)");
 
 export function clearLists() {
-	Object.assign(page, { list: null, reasons: null, message: null, listed: null, errorText: null });
+	Object.assign(page, { list: null, reasons: null, message: null, live: null, generation: page.generation + 1, errorText: null });
 	page.handled.clear();
-	page.removed.clear();
 	page.retried.clear();
 	page.selected.clear();
 }

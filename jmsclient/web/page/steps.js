@@ -87,7 +87,8 @@ export function stepChoice(message, step) {
 	if (step.refusal) return refusedStepChoice(message, step, action);
 	if (step.is_uncalled) return uncalledStepChoice(message, step, action);
 	async function happened() {
-		const text = `The handler runs again, skips the step and sends its messages. ${WAIT_ADVICE}`;
+		const rejection = step.is_rejected ? `The step ${step.note}. ` : "";
+		const text = `${rejection}The handler runs again, skips the step and sends its messages. ${WAIT_ADVICE}`;
 		const result = await promptForResult({ title: `Did ${step.name} happen for ${message.id}?`, text, required: step.needs_result });
 		if (result !== null) performAction({ act: "done", ...action, ...(result && { result }) });
 	}

@@ -112,6 +112,7 @@ const freedRun = (run) =>
 function triggerDetails(trigger) {
 	const stuck = trigger.long_runs;
 	const buffers = trigger.read_ahead.map((each) => `up to ${pluralize(each.limit, "message")} under ${each.policy}`).join(", and ");
+	const afterFree = AFTER_FREE[trigger.in_doubt] ?? "Its message is then treated as after a crash, and may run again beside it.";
 	const free = (runs, name) =>
 		performAction(
 			{ act: "free", on: [trigger.key], tokens: runs.map((run) => run.token) },
@@ -119,8 +120,11 @@ function triggerDetails(trigger) {
 				title: `Free ${name}?`,
 				yes: "Free",
 				text:
-					"The trigger releases all its messages in that worker and starts new handlers. The old handler cannot be stopped. " +
-					(AFTER_FREE[trigger.in_doubt] ?? "Its message is then treated as after a crash, and may run again beside it.") +
+					`The trigger starts ${runs.length > 1 ? "new handlers. The old ones cannot be stopped. For each of them: " : "a new handler. The old one cannot be stopped. "}` +
+					afterFree +
+					(trigger.has_history
+						? " The trigger's other handlers go on, and keep their messages."
+						: " Without a history, the trigger's other handlers in that worker get three seconds, and then their messages are released too.") +
 					(trigger.taken ? ` Up to ${pluralize(trigger.taken, "message")} that it has read ahead will be lost.` : ""),
 			},
 		);
@@ -156,7 +160,7 @@ function triggerDetails(trigger) {
 					"li",
 					null,
 					button(`Free all ${stuck.length}`, () => free(stuck, `all ${stuck.length}`)),
-					h("span", null, "Their messages are redelivered."),
+					h("span", null, `For each handler: ${afterFree}`),
 				),
 			stateButtons(trigger),
 		),

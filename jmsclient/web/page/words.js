@@ -37,11 +37,18 @@ export function otherServiceWarning(group) {
 	if (group.service && group.service !== "default") return `Belongs to another service: ${group.service}.`;
 	return `Belongs to another service${group.destination && `, which reads ${group.destination}`}.`;
 }
+/** Return whether workers run a trigger, and none of them lets it work. */
+export const isSuspended = (name) => page.now.triggers.some((trigger) => trigger.name === name && !trigger.processes_enabled);
+
 /** Return what happens next to a parked message. The time of a rerun is local, like the page's other times. */
-export function nextText({ next, due_at: dueAt }) {
+export function nextText({ next, due_at: dueAt, waits_for: waitsFor, state, trigger }) {
+	const waitsForWorker = ["rerun", "worker"].includes(waitsFor) || state === "decided";
+	if (isSuspended(trigger) && waitsForWorker) return "Waits until its trigger is resumed.";
+	if (isSuspended(trigger) && waitsFor === "person" && next.includes(", and ")) return "Needs a person, or a repair and the resume of its trigger.";
 	const text = dueAt ? next.replace(/ at .*/, ` at ${clockTime(dueAt)}${dueAt - page.now.at > 43200 ? ` on ${DAYS.format(dueAt * 1000)}` : ""}`) : next;
 	return text ? `${text[0].toUpperCase()}${text.slice(1)}.` : "";
 }
+export const followersText = ({ followers }) => followers > 0 && `${pluralize(followers, "message waits", "messages wait")} behind it.`;
 export const PENDING_KINDS = {
 	unborn: ["not due yet", "Their delivery time has not come."],
 	uncommitted_sent: ["being sent", "Sent in a transaction that has not ended."],

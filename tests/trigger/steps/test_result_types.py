@@ -12,7 +12,9 @@ import pydantic
 import pytest
 
 from jmsclient import Delivery, InDoubtError, TransientError
+from jmsclient.errors import IllegalStateError
 from jmsclient.trigger.steps.result_types import ResultType
+from tests.support.lookups import AFTER
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-87")
@@ -162,3 +164,48 @@ def test_result_with_keys_that_json_would_merge_is_not_stored(hint):
 def test_integer_under_float_stays_an_integer(hint, value):
     result_type = ResultType(hint)
     assert repr(result_type.read(result_type.write(value))) == repr(value)
+
+
+def reject(payments, result=17):
+    attempt = payments.history.get("pay", "17").attempt
+    payments.decide(done=True, result=result)
+    wait_until(lambda: any(parked.attempt > attempt for parked in payments.history.in_doubt()))
+
+
+def test_rejected_result_restores_both_answers_and_waits_for_a_person(bank):
+    with bank.worker(bank.handler()):
+        bank.parked()
+        reject(bank)
+        reject(bank, [])
+        assert (bank.note().count("The expected type is str"), bank.note().endswith("it ended with TimeoutError")) == (1, True)
+        assert (bank.rerun(), bank.due_in(), bank.questions) == (False, None, [])
+        bank.decide(done=False)
+        assert bank.letters() == ["paid 17"]
+
+
+def test_rejected_result_does_not_allow_repeating_a_function_that_has_returned(payments):
+    payments.script = [object()]
+    payments.send()
+    with payments.worker(payments.handler()):
+        payments.parked()
+        reject(payments)
+        with pytest.raises(IllegalStateError, match="has returned"):
+            payments.decide(done=False)
+
+
+def test_rejected_result_keeps_the_wait_after_a_repeated_call(bank):
+    bank.script = [TimeoutError(), TimeoutError()]
+    with bank.worker(bank.handler()):
+        bank.parked()
+        bank.rerun()
+        bank.rerun(waited=AFTER)
+        reject(bank)
+        with pytest.raises(IllegalStateError, match="can arrive for another"):
+            bank.decide(done=False)
+
+
+@pytest.mark.parametrize(
+    ("hint", "name"), [(str, "str"), (list[Euros] | None, "list[Euros] | None"), (dict[str, UUID], "dict[str, UUID]")]
+)
+def test_type_is_named_without_its_modules(hint, name):
+    assert ResultType(hint).name == name
