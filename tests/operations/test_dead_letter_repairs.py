@@ -8,6 +8,7 @@ from jmsclient import Message, Queue
 from jmsclient.cli.main import main
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.operations import dropped_keys
+from jmsclient.operations.browse import browse_queue
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.dead_letters import peek_messages, record_of
 from tests.support.browser import click_link, wait_for_text
@@ -213,3 +214,12 @@ def test_list_fails_for_an_unreadable_history_but_not_for_a_missing_one(shop, tm
     capsys.readouterr()
     assert main(["dead-letters", "list", *options]) == 1
     assert "bug" in capsys.readouterr().out
+
+
+def test_list_fails_if_the_broker_hides_the_end_of_a_queue(shop, monkeypatch):
+    def browse_in_part(connection, queue, on_partial):
+        yield from browse_queue(connection, queue, on_partial)
+        on_partial("DLQ may have more")
+
+    monkeypatch.setattr("jmsclient.operations.dead_letters.browse_queue", browse_in_part)
+    assert (command(shop, "list"), command(shop, "list", "--limit", "1")) == (1, 0)
