@@ -1,7 +1,8 @@
 """Bulk work through the interfaces that users call, mostly with the broker 3 ms away. Each measurement checks its result.
 
 Each runs this file as a program, because other benchmarks fork and Java does not survive that, and so that it can use the library
-of an earlier release. With `--quick`, both sides use this tree, and the embedded broker stands in for Classic.
+of an earlier release. With `--quick`, both sides use this tree, the embedded broker stands in for Classic, and only
+Java needs another process.
 """
 
 from __future__ import annotations
@@ -153,8 +154,11 @@ def run_job(
 ) -> float:
     from bench_spring import release_path
 
+    values = [min(count, size.messages), *arguments(size)]
+    if size == QUICK and "classpath=" not in str(values):
+        return job(*values)
     environment = os.environ | ({"PYTHONPATH": release_path(RELEASE_COMMIT)} if is_release and size != QUICK else {})
-    request = json.dumps([job.__name__, min(count, size.messages), *arguments(size)])
+    request = json.dumps([job.__name__, *values])
     return float(subprocess.check_output([sys.executable, __file__, request], env=environment, timeout=300))
 
 

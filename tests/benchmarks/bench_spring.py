@@ -434,8 +434,12 @@ def work(kind: str, url: str, database: str, queue: str, handler: str, concurren
         for delivery in deliveries:
             finish(json.loads(delivery.message.body), delivery)
 
+    def book_feed(orders: list[dict]) -> None:
+        for each in orders:
+            tally[each["id"]] = 1
+
     source = f"{queue}?readAheadAllowed=YES" if kind.startswith("read ahead") else queue
-    function = book_batch if "batch" in kind else book_async if kind == "async" else book
+    function = {"async": book_async, "batch": book_batch, "read ahead, batch=100": book_feed}.get(kind, book)
     worker.trigger(source, **{"concurrency": int(concurrency), **SETTINGS.get(kind, {})})(function)
     worker.run()
 
