@@ -1,4 +1,4 @@
-"""The record of a dropped dead letter that was In Doubt (TR-70.9). Its key is not forgotten, so its entry cannot show the drop.
+"""The record of a dropped dead letter that keeps its key (TR-70.9), so that its entry cannot show the drop.
 
 The record's id includes the failed run's token, so that it says nothing about a later run. Its value is the author.
 """

@@ -28,7 +28,6 @@ from jmsclient.history.names import FoundEntry, HistoryNames, find_entries, page
 from jmsclient.history.results import ParkedMessage
 from jmsclient.history.step_decisions import is_trusted, read_ledgers, read_steps
 from jmsclient.history.steps import Step
-from jmsclient.message.dead_letter import IN_DOUBT
 from jmsclient.message.wildcards import names_several
 
 _LATEST_TIME = datetime(3000, 1, 1, tzinfo=UTC).timestamp()
@@ -48,7 +47,7 @@ _NOTES: dict[KeyState, str] = {
     "abandoned": "The message may be a dead letter by now, because the history does not record that.",
 }
 _RETURNED_NOTE = "No worker holds the message. The broker may deliver it again, or may have dead-lettered it or let it expire."
-_KEPT_KEY_NOTE = "The message was In Doubt, so its work may be done, and a resend does not run."
+_KEPT_KEY_NOTE = "The message was In Doubt, or the drop has kept its key. Its work may be done, and a resend does not run."
 _DECISIONS: dict[str | None, DecisionKind] = {"new": "new", "duplicate": "duplicate", "send": "send"}
 
 
@@ -194,7 +193,7 @@ class Reporter:
 
     def _with_recorded_drops(self, found: list[list[FoundEntry]], now: float) -> list[list[FoundEntry]]:
         """Show the drop of a dead letter that keeps its key as that entry's decision."""
-        kept = [each for entries in found for each in entries if _is_letter_in_doubt(each.entry)]
+        kept = [each for entries in found for each in entries if state_of(each.entry) == "dead-lettered"]
         if not (kept and self._history.supports_records):
             return found
         records = self._history.lookup_many(self._trigger, [drops.record_key(each.id, each.entry) for each in kept])
@@ -274,10 +273,6 @@ def _with_bodies(report: KeyReport, bodies: list[KeyReport]) -> KeyReport:
         return report
     note = "Another message with this key, but a different body, is parked as KEY#HASH."
     return replace(report, others=(*report.others, *bodies), note=f"{report.note or ''} {note}".lstrip())
-
-
-def _is_letter_in_doubt(entry: Entry) -> bool:
-    return state_of(entry) == "dead-lettered" and (entry.reason or "").startswith(IN_DOUBT)
 
 
 def _as_dropped(found: FoundEntry, record: Entry, elapsed: float) -> FoundEntry:

@@ -47,7 +47,7 @@ def store(tmp_path):
         ("drop 17 --yes", 0),
         ("drop --all --yes", 0),  # searches only the default queue in any case
         ("retry --all --queue DLQ", 0),
-        ("list", 0),
+        ("list", 1),
     ],
 )
 @pytest.mark.slow_except(2)

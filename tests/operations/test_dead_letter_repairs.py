@@ -170,6 +170,7 @@ def test_command_counts_the_keys_before_and_after_a_drop(shop, capsys, keep):
         True,
         "forgot 0 keys" if keep else "forgot 1 key",
     )
+    assert [report.state for report in shop.history.report("book", ["bug"])] == ["dropped"]
     assert (letters(shop), resend_runs(shop)) == ([], not keep)
 
 
