@@ -16,6 +16,7 @@ EXEMPT_FILES = {
     "backends/jmsclient_jvm/codec/writer.py",  # reads the flat list that its own Java class wrote
     "jmsclient/cli/demo.py",  # reads the journal that its own workers write
     "jmsclient/cli/parked_selection.py",  # reads the temporary file that it wrote
+    "jmsclient/history/entry_sorter.py",  # reads the temporary database that it wrote
     "jmsclient/history/sql/marks.py",  # reads marks that this library wrote
     "jmsclient/history/sql/rows.py",  # reads rows that this library wrote
     "jmsclient/supervisor/assignment.py",  # reads data that the parent process wrote

@@ -160,14 +160,16 @@ class Overview:
     def _add_problems(self, view: Json, processes: Sequence[ProcessSnapshot], destinations: list[Json]) -> Json:
         alive = [item for item in processes if item.state == "alive"]
         with self._lock:
-            triggers = self._trigger_metrics.rows(alive)
-            view["triggers"] = [row | {"has_history": self._deployment.has_history(row["key"])} for row in triggers]
+            view["triggers"] = list(map(self._with_history, self._trigger_metrics.rows(alive)))
             problems = find_problems(view, destinations)
             start_times = self._first_seen = self._start_times(problems, view["at"])
         view["unknown"] = unknown_parts(view, destinations)
         view["headline"], view["summary"] = headline_of(view, problems)
         rows = [asdict(item) | {"since": start_times[item.key], "since_known": bool(item.since)} for item in problems]
         return view | {"problems": rows, "checked": checked_sources(view, destinations)}
+
+    def _with_history(self, trigger: Json) -> Json:
+        return trigger | {"has_history": self._deployment.has_history(trigger["key"])}
 
     def _start_times(self, problems: Sequence[Problem], now: float) -> dict[str, float]:
         """Return the start time of each problem by its key, or else the time at which the console first saw the problem."""

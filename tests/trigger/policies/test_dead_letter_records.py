@@ -14,7 +14,7 @@ from tests.support.trigger.publishing import raising, shop  # noqa: F401  # a fi
 from tests.support.waiting import wait_until
 
 TEXT = "500 for url: https://maps.test/geo?key=S3"
-HIDDEN = "500 for url: https://maps.test/geo?***"
+HIDDEN = "500 for url: https://maps.test/***"
 ORDERS = "queue:///orders"
 
 
