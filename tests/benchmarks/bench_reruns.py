@@ -1,30 +1,38 @@
-"""Measures lines, due lookups, reports and a batch's steps, each at two sizes, so that a cost that outgrows its job shows.
+"""Measures lines, due lookups, listings and a batch's steps, each at two sizes, so that a cost that outgrows its job shows.
 
 A rate is per message or key, so a ratio of 1 means that the cost grows in proportion.
 """
 
 from __future__ import annotations
 
+import json
 import logging
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import cache
+from contextlib import closing, contextmanager
+from functools import cache, partial
+from http.client import HTTPConnection
+from timeit import timeit
 from typing import Any
 from unittest.mock import patch
+from urllib.parse import urlsplit
 from uuid import uuid4
 
+from bench_console import TOKEN
 from bench_pairs import BenchmarkSkipped, Ratio
 from bench_parked import COMMAND_WITH_PEAK
 from bench_sql import postgresql_url
 from bench_trigger import redis_port
 
-from jmsclient import Delivery, Done, Message, Worker, connect, resolved_by
-from jmsclient.history import DocumentHistory, open_history
+from jmsclient import Delivery, Done, Message, Worker, connect, console, resolved_by
+from jmsclient.history import Complete, DocumentHistory, open_history
+from jmsclient.history.commands import Park
+from jmsclient.message.envelope import encode
 from jmsclient.trigger.reruns.watch import RerunWatch
+from jmsclient.web.server import HttpServer
 
 TRIGGER = "ship"
 Phases = dict[str, float]
@@ -185,6 +193,45 @@ def report(store: str, number: int) -> Phases:
     return phases
 
 
+def listing(store: str, number: int) -> Phases:
+    """List completed keys with the command."""
+    phases: Phases = {}
+    with scene(store) as at:
+        for start in range(0, number, 1000):
+            keys = map(str, range(start, min(start + 1000, number)))
+            at.history.exchange([Complete(trigger=TRIGGER, id=key, source="key", token="t") for key in keys])
+        command = [sys.executable, "-m", "jmsclient", "history", "list", "--format", "csv"]
+        command += ["--history", at.url, "--namespace", at.history.namespace]
+        with timed(phases, "command", number):
+            result = subprocess.run(command, capture_output=True, text=True, check=True)
+        assert result.stdout.count("\n") == 1 + number
+    return phases
+
+
+def console_poll(store: str, number: int) -> Phases:
+    """Poll the console for 100 shown rows of this many parked messages. The rate is in polls, so that a ratio of 1 is flat."""
+    with scene(store) as at:
+        park = partial(Park, trigger=TRIGGER, source="uuid", token="t", envelope=encode(Message("x").content), reason="abandoned")
+        for start in range(0, number, 1000):
+            at.history.exchange([park(id=f"parcel-{each}") for each in range(start, min(start + 1000, number))])
+        keys = [f"parked:parcel-{each}:{TRIGGER}:uuid" for each in range(min(100, number))]
+        body = json.dumps({"view": "in-doubt", "keys": keys}).encode()
+        with (
+            at.worker(lambda: None) as worker,
+            closing(console(worker, tokens={"bench": TOKEN})) as application,
+            HttpServer("0", application) as server,
+            closing(HTTPConnection(urlsplit(server.url).netloc)) as page,
+        ):
+
+            def poll() -> None:
+                page.request("POST", "/api/current", body, {"Authorization": f"Bearer {TOKEN}"})
+                answer = json.load(page.getresponse())
+                assert {row["state"] for row in answer["rows"].values()} == {"in_doubt"}, answer
+
+            poll()
+            return {"polling": 5 / timeit(poll, number=5)}
+
+
 @cache
 def measured(run: Callable[[str, int], Phases], store: str, number: int) -> Phases:
     """Run a scene once for all its rows."""
@@ -211,6 +258,8 @@ def ratios(store: str) -> tuple[Ratio, ...]:
         growth(store, "report on completed keys", report, "report", 100),
         growth(store, "report on keys without a record", report, "no record", 100),
         growth(store, "history show", report, "command", 100),
+        growth(store, "history list", listing, "command", 100),
+        growth(store, "the console's poll among parked messages", console_poll, "polling"),
         Ratio(
             name=f"{store}: memory of history show, 100,000 keys",
             ours=lambda size: measured(report, store, size.many // 10)["command MB"],
