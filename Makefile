@@ -105,7 +105,7 @@ pages: $(STAMP)  ## refresh the generated parts of the manual: listings, command
 bench: $(STAMP)  ## run the benchmarks, print speed ratios and write bench.jsonl
 	$(BIN)/python tests/benchmarks/bench.py $(ARGS)
 
-chaos: $(STAMP)  ## run workers through failovers of RabbitMQ, Artemis, Redis and PostgreSQL, and the tutorial's service through incidents
+chaos: $(STAMP)  ## run workers through failovers of RabbitMQ, Artemis, Redis and PostgreSQL, and the guide's service through incidents
 	$(BIN)/python -m tests.scenarios.chaos $(ARGS)
 
 soak: $(STAMP)  ## run a service under live traffic, and look for losses and leaks: [ARGS="--minutes 30 --only openwire"]

@@ -37,7 +37,11 @@ ROWS: dict[str, tuple[str, dict[Any, str]]] = {
     "delayed_delivery": ("delayed delivery", {True: "yes", False: "refused"}),
     "delivery_count": (
         "delivery count",
-        {"exact": "exact", "derived": 'from a flag: 1, or 2 for "redelivered"', "none": "-1: it also counts unread messages"},
+        {
+            "exact": "exact",
+            "derived": 'from a flag: 1, or 2 for "redelivered"',
+            "none": "-1: it also counts unread messages. A trigger gets it for a message without an id.",
+        },
     ),
     "release_without_count": ("unread messages are released uncounted", _YES),
     "count_after_loss": (

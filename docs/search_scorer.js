@@ -1,4 +1,4 @@
-// Sphinx's search weights, except that a how-to page with the word in its title or a heading comes first,
+// Sphinx's search weights, except that a chapter, a recipe or an operator's page with the word in its title or a heading comes first,
 // and design records come last.
 var Scorer = {
   objNameMatch: 11,
@@ -12,7 +12,7 @@ var Scorer = {
 
   score([page, title, , , score]) {
     if (page.startsWith("contributing/")) return score - 20;
-    if (!/^howto\//.test(page)) return score;
+    if (!/^(guide|howto|operations)\//.test(page)) return score;
     const stemmer = new Stemmer();
     const stems = (text) => splitQuery(text.toLowerCase()).map((word) => stemmer.stemWord(word));
     const asked = stems(new URLSearchParams(location.search).get("q") ?? "");

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from jmsclient import MessageProducer, Retry, TransientError, Worker
 
-worker = Worker(history="sqlite:history.db")
+worker = Worker()  # jmsclient.toml names the history
 
 
 @dataclass

@@ -4,7 +4,7 @@ from stock import StockLevel
 
 from jmsclient import Delivery, Topic, Worker
 
-worker = Worker(history="sqlite:history.db")
+worker = Worker()  # jmsclient.toml names the history
 
 
 @worker.trigger(Topic("/queue/stock"), subscription="stock", selector="region = 'EU'")

@@ -1,9 +1,17 @@
 """Run with `pytest examples/from_stomp`. No broker is needed."""
 
+from pathlib import Path
+
 import pytest
 from stock import worker
 
 from jmsclient.testing import Jms
+
+
+@pytest.fixture(autouse=True)
+def settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Find jmsclient.toml, wherever pytest was started."""
+    monkeypatch.chdir(Path(__file__).parent)
 
 
 @pytest.mark.parametrize(

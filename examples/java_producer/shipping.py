@@ -11,7 +11,7 @@ class Parcel:
     city: str
 
 
-worker = Worker(history="sqlite:history.db")
+worker = Worker()  # jmsclient.toml names the history
 
 
 @worker.trigger("parcels")

@@ -1,5 +1,7 @@
 """Run with `pytest examples/java_producer`. The tests imitate the Java messages, so they need neither Java nor a broker."""
 
+from pathlib import Path
+
 import pytest
 from shipping import worker
 
@@ -8,6 +10,12 @@ from jmsclient.testing import Jms
 
 TEXT_MESSAGE = Message('{"id": 1, "city": "Oslo"}')
 MAP_MESSAGE = Message({"id": Int(1), "city": "Oslo"}, kind=MessageKind.MAP)
+
+
+@pytest.fixture(autouse=True)
+def settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Find jmsclient.toml, wherever pytest was started."""
+    monkeypatch.chdir(Path(__file__).parent)
 
 
 @pytest.mark.parametrize("parcel", [TEXT_MESSAGE, MAP_MESSAGE])

@@ -44,7 +44,7 @@ def main() -> int:
     if not urls:
         sys.exit("set BROKER_URLS to the brokers' URLs, separated by spaces")
     # Workers with the same name and history recognise each other's duplicates.
-    workers = [Worker(url, name="alerts", history="sqlite:history.db") for url in urls]
+    workers = [Worker(url, name="alerts") for url in urls]  # jmsclient.toml names the history
     for worker in workers:
         worker.include(router)
     return 0 if run_all(workers) else 1

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections import Counter
+from pathlib import Path
 
 import pytest
 from fastapi.testclient import TestClient
@@ -16,7 +17,13 @@ TIMES_BOOKED = {"unsent": {0}, "confirmed": {1}, "in doubt": {0, 1}}
 
 
 @pytest.fixture(autouse=True)
-def empty_shop(jms: Jms) -> None:
+def settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Find jmsclient.toml, wherever pytest was started."""
+    monkeypatch.chdir(Path(__file__).parent)
+
+
+@pytest.fixture(autouse=True)
+def empty_shop(settings: None, jms: Jms) -> None:
     booked.clear()
     fates.clear()
     jms.isolate(worker)

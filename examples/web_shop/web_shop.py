@@ -16,7 +16,7 @@ class Order(BaseModel):
     article: str
 
 
-worker = Worker(name="shop", history="sqlite:history.db")  # uses JMSCLIENT_URL
+worker = Worker(name="shop")  # uses JMSCLIENT_URL and jmsclient.toml
 
 # These two variables stand in for your database.
 booked: list[int] = []

@@ -97,7 +97,7 @@ IN_PROSE = {
         "test_non_persistent_read_ahead_requests_presettled_transfers",
         "test_presettling_is_not_requested_if_close_would_lose_messages",
     ],
-    ("howto/java/pauses", "Administration by broker"): [
+    ("howto/pauses", "Administration by broker"): [
         "test_move_reports_moved_and_refused_ids",
         "test_move_skips_messages_held_by_consumers",
         "test_move_preserves_content_and_order",

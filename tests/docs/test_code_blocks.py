@@ -1,6 +1,7 @@
 """Runs the Python blocks of the README and the docs, in page order and in a temporary folder.
 
-A block marked `python file=NAME` is saved under that name and imported. Any other block runs as a program. The output of a block
+A block marked `python file=NAME` is saved under that name and imported, and a `toml file=NAME` is saved.
+Any other block runs as a program. The output of a block
 marked `python prints` must equal the next `text` block. Shell lines that call `jmsclient` must pass the command's argument parser.
 """
 
@@ -15,7 +16,7 @@ import click
 import pytest
 
 from jmsclient.cli.main import COMMANDS
-from tests.support.docs import ROOT, Block, blocks, documents
+from tests.support.docs import CHAPTERS, ROOT, Block, blocks, documents, write_guide_files
 from tests.support.fork_server import run_python
 
 WITH_PYTHON = [path for path in documents() if any(block.language == "python" for block in blocks(path))]
@@ -43,9 +44,13 @@ def run(block: Block, folder: Path) -> str:
 @pytest.mark.parametrize("document", [pytest.param(path, id=str(path.relative_to(ROOT))) for path in WITH_PYTHON])
 @pytest.mark.slow
 def test_python_blocks_run(document: Path, tmp_path: Path) -> None:
+    if document in CHAPTERS:  # a chapter imports the files of the earlier ones
+        write_guide_files(tmp_path, CHAPTERS.index(document))
     page_blocks = blocks(document)
     for index, block in enumerate(page_blocks):
-        if block.language == "python":
+        if block.language == "toml" and block.file is not None:
+            (tmp_path / block.file).write_text(block.text, encoding="utf-8")
+        elif block.language == "python":
             printed = run(block, tmp_path)
             if "prints" in block.words:
                 assert printed == next(following.text for following in page_blocks[index:] if following.language == "text")

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("JMSCLIENT_HISTORY", "sqlite:history.db")
 
 
 def program_with(page: str, phrase: str) -> ModuleType:
@@ -29,7 +30,7 @@ def program_with(page: str, phrase: str) -> ModuleType:
 
 
 def test_resolver_program_books_once_although_its_lookup_misses_the_row(jms: Jms) -> None:
-    app = load_block("docs/howto/exactly-once.md", "with_resolver.py", Path.cwd())
+    app = load_block("docs/howto/resolvers.md", "with_resolver.py", Path.cwd())
     query, inserts = app.query, []
 
     def late_query(sql: str, *values: object) -> list:
@@ -65,8 +66,11 @@ def test_request_is_charged_once(jms: Jms, loses_answers: bool) -> None:
     ],
     ids=["refused", "cut", "timeout", "402", "504"],
 )
-def test_middleware_makes_only_a_refused_connection_retryable(jms: Jms, error: URLError, expected_calls: int) -> None:
-    worker, calls = program_with("docs/howto/triggers.md", "class Shop").worker, []
+def test_middleware_makes_only_a_refused_connection_retryable(
+    jms: Jms, monkeypatch: pytest.MonkeyPatch, error: URLError, expected_calls: int
+) -> None:
+    monkeypatch.delenv("JMSCLIENT_HISTORY")  # so that an unknown outcome makes a dead letter too
+    worker, calls = program_with("docs/howto/middleware.md", "class Shop").worker, []
 
     @worker.trigger("orders", retry=3)
     def charge(order: dict) -> None:
@@ -79,5 +83,5 @@ def test_middleware_makes_only_a_refused_connection_retryable(jms: Jms, error: U
 
 
 def test_join_handler_accepts_an_incomplete_set(capsys: pytest.CaptureFixture[str]) -> None:
-    program_with("docs/howto/triggers.md", "worker.join").ship([Message({"id": 17})])
+    program_with("docs/howto/joins.md", "worker.join").ship([Message({"id": 17})])
     assert "incomplete" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""A worker does what docs/howto/retries.md says: each cell of its table is played, and its program waits out an outage."""
+"""A worker does what docs/guide/4-outages.md says: each cell of its table is played, and its program waits out an outage."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-PAGE = "docs/howto/retries.md"
+PAGE = "docs/guide/4-outages.md"
 TIMEOUT = 30
 LOOKED_UP = "parked, until the step's lookup settles it"
 
@@ -46,6 +46,8 @@ def error_class(name: str) -> type[Exception]:
 def create_error(name: str) -> Exception:
     if name == "httpx2.HTTPStatusError":
         return httpx2.HTTPStatusError("failed", request=httpx2.Request("PUT", "/invoices"), response=httpx2.Response(504))
+    if name == "SendError":
+        return jmsclient.SendError("failed", in_doubt=["ID:1"])
     return error_class(name)("failed")
 
 
@@ -173,11 +175,11 @@ def test_retried_means_dead_lettered_without_retry(
     assert play_row(jms, row, error, is_async, retry=None, **settings) == "dead-lettered"
 
 
-# -- the rare cases of docs/howto/retry-exceptions.md -------------------------------------------------------------------
+# -- the rare cases of docs/reference/handler-errors.md -------------------------------------------------------------------
 
 
 def test_manual_lists_every_known_client() -> None:
-    page = (ROOT / "docs/howto/retry-exceptions.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/handler-errors.md").read_text(encoding="utf-8")
     rows = [line for line in page.partition("### Known clients\n")[2].partition("\n#")[0].splitlines() if line.startswith("| ")]
     listed = {word.lower() for row in rows for word in re.findall(r"\w+", row.split("|")[1])}
     names = {entry.name for entry in KNOWN_ERRORS} | CONNECT_FUNCTIONS
@@ -258,7 +260,7 @@ def test_which_single_failure_trips_the_breaker(
 
 
 class Archive:
-    """Answers every request with `outage` until the second health check, and refuses the invoice 0."""
+    """Answers every request with `outage` until the second health check, and refuses the invoices below 1."""
 
     def __init__(self, outage: int | Exception | None = None) -> None:
         self.outage = outage
@@ -272,7 +274,7 @@ class Archive:
             if isinstance(self.outage, Exception):
                 raise self.outage
             return httpx2.Response(self.outage)
-        if request.url.path == "/invoices/0":
+        if request.method == "PUT" and int(request.url.path.removeprefix("/invoices/")) < 1:
             return httpx2.Response(422)
         if request.method == "PUT":
             self.stored.append(request.url.path)
@@ -281,12 +283,14 @@ class Archive:
 
 def run_program(jms: Jms, archive: Archive, folder: Path, *invoices: int) -> Worker:
     program = load_block(PAGE, "archive.py", folder)
-    program.archive.close()
-    program.archive = httpx2.Client(base_url="http://archive.test", transport=httpx2.MockTransport(archive.respond))
-    jms.run(program.worker)
+    program.client.close()
+    program.client = httpx2.Client(base_url="http://archive.test", transport=httpx2.MockTransport(archive.respond))
+    worker = Worker(history="sqlite:unused.db")
+    worker.include(program.router)
+    jms.run(worker)
     for number in invoices:
         jms.send("invoices", {"id": number})
-    return program.worker
+    return worker
 
 
 @pytest.mark.parametrize("outage", [httpx2.ConnectError("refused"), httpx2.ReadTimeout("no answer"), 503], ids=repr)
@@ -305,7 +309,7 @@ def test_program_waits_out_an_outage(jms: Jms, tmp_path: Path, outage: int | Exc
 
 def test_program_dead_letters_ten_at_each_resume_if_the_outage_is_not_retried(jms: Jms, tmp_path: Path) -> None:
     archive = Archive()
-    trigger = run_program(jms, archive, tmp_path, *[0] * 25).triggers["invoices"]
+    trigger = run_program(jms, archive, tmp_path, *range(-25, 0)).triggers["invoices"]
     wait_until(lambda: trigger.state == "suspended")
     assert archive.puts == 10
 

@@ -18,13 +18,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # a build from scratc
 FIRST_PAGES = {
     "alembic": "howto/fastapi",
     "autoscaling": "howto/production",
-    "cron": "howto/triggers",
+    "cron": "howto/schedules",
     "dead letter": "howto/dead-letters",
-    "delay": "howto/outbox",
+    "delay": "howto/schedules",
     "fanout": "howto/topics",
-    "periodic": "howto/triggers",
+    "periodic": "howto/schedules",
     "rabbitmq": "howto/rabbitmq",
-    "schedule": "howto/triggers",
+    "schedule": "howto/schedules",
 }
 
 

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(300)  # the first test may have to download the
 @pytest.mark.slow
 def test_examples_without_a_server_pass() -> None:
     migrations = ["replace_java_consumer", "from_celery", "from_stomp", "from_proton"]
-    assert_tests_pass(["orders", "request_reply", "bridge", "java_producer", *migrations])
+    assert_tests_pass(["parcels", "orders", "request_reply", "bridge", "java_producer", *migrations])
 
 
 @pytest.mark.slow
@@ -51,6 +51,7 @@ def test_java_producer_receives_one_label_per_parcel(
     environment = {**os.environ, "BROKER_USER": str(broker.username), "BROKER_PASSWORD": str(broker.password)}
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("JMSCLIENT_URL", artemis_url)
+    monkeypatch.setenv("JMSCLIENT_CONFIG", str(folder / "jmsclient.toml"))
     with runpy.run_path(str(folder / "shipping.py"))["worker"]:
         result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=150, check=False)
     assert result.stdout.splitlines() == ["1: To Oslo", "2: To Lima"], result.stderr

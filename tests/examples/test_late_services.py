@@ -28,7 +28,7 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Load:
 
     def load(name: str) -> ModuleType:
         file = EXAMPLES / name
-        if (settings := file.with_name("jmsclient.toml")).exists():
+        for settings in file.parent.glob("*.toml"):
             monkeypatch.setenv("JMSCLIENT_CONFIG", str(settings))
         monkeypatch.setitem(sys.modules, file.stem, module := load_program(file))
         return module

@@ -53,6 +53,7 @@ class Service:
 
     def start(self, *more_urls, source=None, **variables):
         environment = {**os.environ, "BROKER_URLS": " ".join([*more_urls, *self.urls]), **variables}
+        environment["JMSCLIENT_CONFIG"] = str(FOLDER / "jmsclient.toml")
         environment["PYTHONPATH"] = python_path(FOLDER)
         command = [sys.executable, *(["-c", source] if source else [FOLDER / "alert_service.py"])]
         with (self.folder / "output").open("w") as output:

@@ -50,7 +50,7 @@ def test_service_starts_without_its_broker_and_stops_gracefully(artemis_url: str
             [*command, "--no-access-log", f"--fd={port.fileno()}"],
             pass_fds=[port.fileno()],
             cwd=tmp_path,
-            env={**os.environ, "JMSCLIENT_URL": proxy.url},
+            env={**os.environ, "JMSCLIENT_URL": proxy.url, "JMSCLIENT_CONFIG": str(EXAMPLES / "web_shop" / "jmsclient.toml")},
             stderr=subprocess.PIPE,
             text=True,
         )

@@ -35,7 +35,8 @@ SHELL_TOOLS = ("sh", "bash", "basename", "dirname", "expr", "ls", "readlink", "t
 
 def documented_commands():
     """Return the page's commands for Java, the package, the jars and the probe. The first is its alternative for conda-forge."""
-    java, *others = blocks(ROOT / "docs" / "howto" / "ibm-mq.md")[0].text.splitlines()
+    install = next(block for block in blocks(ROOT / "docs" / "howto" / "ibm-mq.md") if block.language == "shell")
+    java, *others = install.text.splitlines()
     return [java.partition("# or: ")[2], *(line.partition("  #")[0] for line in others)]
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from types import ModuleType
 
 ROOT = Path(__file__).resolve().parents[2]
+CHAPTERS = sorted((ROOT / "docs" / "guide").glob("[0-9]*.md"))
 _FENCE = re.compile(r"^```(?P<info>[^\n`]*)\n(?P<text>.*?)^```\s*$", re.MULTILINE | re.DOTALL)
 _LISTING_MARKER = re.compile(r"<!-- *(?:listing|excerpt): *\S+ *-->\n+\Z")
 
@@ -52,6 +53,31 @@ def block_of(document: str, file: str) -> str:
     """Return the text of the document's code block that has the given file name."""
     (matches,) = [block.text for block in blocks(ROOT / document) if block.file == file]
     return matches
+
+
+def patched(text: str, diff: str) -> str:
+    """Apply a `diff` block, whose hunks are separated by `@@`. Each hunk must match exactly one place in the text."""
+    for hunk in diff.split("@@\n"):
+        lines = hunk.splitlines(keepends=True)
+        old, new = ("".join(line[1:] for line in lines if not line.startswith(sign)) for sign in "+-")
+        assert text.count(old) == 1, f"this hunk does not match exactly once:\n{hunk}"
+        text = text.replace(old, new)
+    return text
+
+
+def guide_files(chapter: int = len(CHAPTERS)) -> dict[str, str]:
+    """Return the name and the text of each file that a reader of the guide has at the end of a chapter."""
+    files: dict[str, str] = {}
+    for page in CHAPTERS[:chapter]:
+        for block in blocks(page):
+            if block.file is not None:
+                files[block.file] = patched(files[block.file], block.text) if block.language == "diff" else block.text
+    return files
+
+
+def write_guide_files(folder: Path, chapter: int = len(CHAPTERS)) -> None:
+    for name, text in guide_files(chapter).items():
+        (folder / name).write_text(text, encoding="utf-8")
 
 
 def load_program(file: Path) -> ModuleType:

@@ -1,4 +1,4 @@
-"""Runs two chained triggers through cluster failures, and the tutorial's service through routine incidents."""
+"""Runs two chained triggers through cluster failures, and the guide's service through routine incidents."""
 
 import argparse
 import logging

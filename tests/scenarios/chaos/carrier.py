@@ -1,4 +1,4 @@
-"""A mock of the tutorial's carrier on the loopback interface. It has no idempotency key, keeps books, and fails on demand."""
+"""A mock of the guide's carrier on the loopback interface. It has no idempotency key, keeps books, and fails on demand."""
 
 from __future__ import annotations
 

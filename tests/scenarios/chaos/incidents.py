@@ -1,4 +1,4 @@
-"""The routine incidents that the tutorial's service undergoes, and what they may leave for a person.
+"""The routine incidents that the guide's service undergoes, and what they may leave for a person.
 
 Each incident begins as soon as the service works again, so it also meets the parked messages and followers of the earlier ones.
 """

@@ -1,6 +1,6 @@
-"""Runs the service of the production tutorial as two processes, and accounts for every shipment afterwards.
+"""Runs the guide's trigger for shipments as two processes, and accounts for every shipment afterwards.
 
-The code is the page's own, except for the carrier's URL and shorter times. Nobody decides a message, resumes a trigger, or trusts
+The code is the guide's own, except for the carrier's URL and shorter times. Nobody decides a message, resumes a trigger, or trusts
 the history again.
 """
 
@@ -27,13 +27,20 @@ from tests.scenarios.chaos.carrier import Carrier, Effect
 from tests.support.brokers.launching import die_with_parent, free_port
 from tests.support.brokers.proxy import Proxy
 from tests.support.cli import environment
-from tests.support.docs import block_of
+from tests.support.docs import guide_files
 
-PAGE = "docs/tutorial/production-service.md"
 AFTER, CLIENT_TIMEOUT, TRIGGER_TIMEOUT, LEASE, MONITOR_INTERVAL = 20, 2, 8, 6, 2
 PATHS = ("/labels", "/pickups")
 TIMEOUT = 120.0
 SCRAPE_INTERVAL = 2.0
+_APP = """\
+import shipments
+
+from jmsclient import Worker
+
+worker = Worker(name="parcels")
+worker.include(shipments.router)
+"""
 _SETTINGS = f"""\
 namespace = "parcels"
 journal = "journal.jsonl"
@@ -224,14 +231,15 @@ class ParcelService(ExitStack):
                 "timeout=5": f"timeout={CLIENT_TIMEOUT}",
                 "@resolved_by(find, after=600)\n": decorator,
             },
-            "app.py": {"timeout=25": f"timeout={TRIGGER_TIMEOUT}"},
+            "shipments.py": {"timeout=25": f"timeout={TRIGGER_TIMEOUT}"},
         }
         for name, replacements in edits.items():
-            text = block_of(PAGE, name)
+            text = guide_files()[name]
             for old, new in replacements.items():
-                assert old in text, f"{name} of {PAGE} does not contain {old!r}"
+                assert old in text, f"the guide's {name} does not contain {old!r}"
                 text = text.replace(old, new)
             (self._folder / name).write_text(text)
+        (self._folder / "app.py").write_text(_APP)
         (self._folder / "jmsclient.toml").write_text(_SETTINGS.format(prefix=self._prefix))
 
     def _open_history(self):

@@ -26,7 +26,7 @@ def find_swaps(numbers):
 def is_reassignment(swap, runs, disconnects):
     """Return whether the broker gave the overtaking order to a second worker while it was closing its connections.
 
-    That worker cannot know of the earlier order (docs/howto/concurrency.md). After a reconnect, it gets that order first.
+    That worker cannot know of the earlier order (docs/operations/out-of-order.md). After a reconnect, it gets that order first.
     """
     last_runs = {run.number: run for run in runs}  # a rollback has undone the earlier runs
     overtaking, overtaken = (last_runs[number] for number in swap)

@@ -1,6 +1,6 @@
 """The specification of New, Duplicate and In Doubt: what a worker must do with one message.
 
-It restates `docs/howto/exactly-once.md` and `docs/howto/history.md`, and imports no library code. Start at `expect`.
+It restates `docs/reference/statuses.md` and `docs/operations/data-loss.md`, and imports no library code. Start at `expect`.
 """
 
 from __future__ import annotations

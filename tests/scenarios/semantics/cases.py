@@ -26,7 +26,7 @@ class ReceiveStyle(Enum):
 
 
 class Buffering(Enum):
-    """Whether buffered messages are kept or taken (see docs/howto/prefetch.md)."""
+    """Whether buffered messages are kept or taken (see docs/guide/8-read-ahead.md)."""
 
     KEPT = "kept"
     TAKEN = "taken"

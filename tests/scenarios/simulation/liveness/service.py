@@ -1,4 +1,4 @@
-"""The application of a liveness schedule: the trigger of docs/tutorial/production-service.md, with a step for each call."""
+"""The application of a liveness schedule: the trigger of examples/parcels/shipments.py, with a step for each call."""
 
 from __future__ import annotations
 

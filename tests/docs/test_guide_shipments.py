@@ -1,4 +1,4 @@
-"""The service of docs/tutorial/production-service.md repeats no call and loses no message, whatever the carrier does."""
+"""The guide's trigger for shipments repeats no call and loses no message, whatever the carrier does."""
 
 from __future__ import annotations
 
@@ -13,17 +13,16 @@ from types import ModuleType
 import httpx2
 import pytest
 
+from jmsclient import Worker
 from jmsclient.history import DocumentHistory, open_history
 from jmsclient.testing import Jms
-from tests.support.cli import CommandLine, jmsclient  # noqa: F401  a fixture
-from tests.support.docs import ROOT, block_of, blocks, load_program
+from tests.support.docs import guide_files, load_program
 from tests.support.late_provider import LateProvider, Reaction
 from tests.support.pytest_runner import run_pytest
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-PAGE = "docs/tutorial/production-service.md"
 TRIGGER = "queue:///shipments"
 BOUGHT, BOOKED = Reaction(state='{"reference": "L17"}'), Reaction(state='{"reference": "P17"}')
 SHIPPED = {"id": 17, "label": "L17", "pickup": "P17"}
@@ -102,7 +101,7 @@ class Carrier:
 
 
 def as_async(text: str) -> str:
-    """Make the changes that the page lists for asyncio."""
+    """Make the changes that the guide lists for asyncio."""
     text = re.sub(r"^def (find|post|ship)\(", r"async \g<0>", text, flags=re.MULTILINE)
     return re.sub(r"= (client\.|delivery\.once)", r"= await \1", text).replace("httpx2.Client", "httpx2.AsyncClient")
 
@@ -117,12 +116,12 @@ def style(request: pytest.FixtureRequest) -> Callable[[str], str]:
 
 @pytest.fixture
 def build(style: Callable[[str], str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Build:
-    """Return a function that loads `app.py` with a carrier."""
+    """Return a function that loads `shipments.py` with a carrier, and adds a `worker` for its router."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("JMSCLIENT_HISTORY", "sqlite:history.db")
 
     def load(name: str, old: str, new: str) -> ModuleType:
-        (tmp_path / name).write_text(style(re.sub(old, new, block_of(PAGE, name))), encoding="utf-8")
+        (tmp_path / name).write_text(style(re.sub(old, new, guide_files()[name])), encoding="utf-8")
         return load_program(tmp_path / name)
 
     def build(carrier: Carrier, *, has_lookup: bool = True, settings: str = "") -> ModuleType:
@@ -131,7 +130,10 @@ def build(style: Callable[[str], str], tmp_path: Path, monkeypatch: pytest.Monke
         module.client = type(module.client)(base_url="http://carrier.test", transport=transport)
         monkeypatch.setattr(httpx2, "get", lambda url, timeout: carrier.respond(httpx2.Request("GET", url)))
         monkeypatch.setitem(sys.modules, "carrier", module)
-        return load("app.py", "(?=timeout=25)", settings)
+        shipments = load("shipments.py", "(?=timeout=25)", settings)
+        shipments.worker = Worker(name="parcels")
+        shipments.worker.include(shipments.router)
+        return shipments
 
     return build
 
@@ -161,16 +163,13 @@ def assert_shipped_once(jms: Jms, carrier: Carrier) -> None:
     assert (jms.receive("shipped").body, carrier.effects) == (SHIPPED, [[17], [17]])
 
 
-def test_own_test_passes_and_the_commands_find_the_service(jmsclient: CommandLine, style: Callable[[str], str]) -> None:  # noqa: F811
-    for block in blocks(ROOT / PAGE):
-        if block.file is not None:
-            jmsclient.write(block.file, style(block.text))
-        if block.file == "test_app.py":  # a reader has only the earlier files by now
-            report = run_pytest(jmsclient.folder)
-    assert "= 1 passed" in report
-    explained = jmsclient("explain", "feeds:worker")
-    assert explained.returncode == 0, explained.stderr
-    assert [name for name in ("shipments", "positions", "depots") if name not in explained.stdout] == []
+def test_own_tests_pass_with_asyncio(tmp_path: Path) -> None:
+    """test_examples.py runs them as they are."""
+    for name, text in guide_files().items():
+        (tmp_path / name).write_text(as_async(text) if name in ("carrier.py", "shipments.py") else text, encoding="utf-8")
+    tests = tmp_path / "test_parcels.py"
+    tests.write_text(tests.read_text(encoding="utf-8").replace("httpx2.Client", "httpx2.AsyncClient"), encoding="utf-8")
+    assert "= 1 passed" in run_pytest(tmp_path, "-k", "repeats_no_call")
 
 
 @each_step

@@ -1,4 +1,4 @@
-"""The two programs of docs/howto/outside-calls.md charge once and lose no receipt, whatever the provider does."""
+"""The two programs of docs/howto/payments.md charge once and lose no receipt, whatever the provider does."""
 
 from __future__ import annotations
 
@@ -47,6 +47,7 @@ both_providers = pytest.mark.parametrize("replays", [False, True], ids=["current
 @pytest.fixture(autouse=True)
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("JMSCLIENT_HISTORY", "sqlite:history.db")
 
 
 @pytest.fixture
@@ -61,7 +62,7 @@ def each(name: str, cases: dict[str, object]) -> pytest.MarkDecorator:
 
 
 def program(form: str, provider: LateProvider, *, has_lookup: bool = False) -> ModuleType:
-    module = load_block("docs/howto/outside-calls.md", form, Path.cwd())
+    module = load_block("docs/howto/payments.md", form, Path.cwd())
     if form == "with_once.py" and not has_lookup:
         module.pay = module.pay.__wrapped__
     module.provider.close()
