@@ -19,7 +19,7 @@ def is_up() -> bool:
     on_retry_failure="suspend",
     monitor=is_up,
 )
-def store(invoice: dict) -> None:
+def store(invoice: dict[str, object]) -> None:
     try:
         answer = client.put(f"/invoices/{invoice['id']}", json=invoice)
     except httpx2.TransportError as error:

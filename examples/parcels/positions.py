@@ -9,5 +9,5 @@ router = Router()
     non_persistent="bypass",
     in_doubt="run",
 )
-def track(position: dict) -> None:
+def track(position: dict[str, int]) -> None:
     print(f"van {position['van']} is at km {position['km']}", flush=True)

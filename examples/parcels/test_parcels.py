@@ -64,7 +64,7 @@ def test_a_crash_books_an_order_once(jms: Jms, engine: Engine) -> None:
         with engine.connect() as connection:
             assert len(connection.execute(orders.select()).all()) == 1
         assert len(restarted.sent("shipments")) == 1
-        assert restarted.dead_letters == restarted.in_doubt == []
+        assert (restarted.dead_letters, restarted.in_doubt) == ([], [])
 
     worker = Worker()
     worker.trigger("orders", id_from="body.id")(app.book)
@@ -98,6 +98,6 @@ def test_a_night_needs_no_person(jms: Jms, shipper: Worker, fake: FakeCarrier) -
 
     fake.is_down = False
 
-    assert jms.receive("shipped").body["id"] == 17
+    assert jms.receive("shipped").properties["uuid"] == "shipped-17"
     assert fake.purchases == ["/labels", "/pickups"]
-    assert jms.dead_letters == jms.in_doubt == []
+    assert (jms.dead_letters, jms.in_doubt) == ([], [])
