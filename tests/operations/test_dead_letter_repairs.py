@@ -148,7 +148,7 @@ def test_letter_stays_if_its_key_cannot_be_forgotten(shop, monkeypatch):
 
 def test_drop_without_a_history_says_that_the_key_stays(shop, capsys):
     assert main(["dead-letters", "drop", "--from", "orders", "--yes", "--url", shop.url]) == 0
-    assert "the keys of 1 are not forgotten" in capsys.readouterr().err
+    assert "the drop keeps 1 key" in capsys.readouterr().err
 
 
 def resend_runs(shop):
@@ -160,7 +160,7 @@ def resend_runs(shop):
 @pytest.mark.parametrize("keep", [False, True])
 def test_command_counts_the_keys_before_and_after_a_drop(shop, capsys, keep):
     options = ["--keep-keys"] * keep
-    before = "with --keep-keys, the keys of 1 are not forgotten" if keep else "the drop forgets 1 key, so that a resend runs"
+    before = "with --keep-keys, the drop keeps 1 key" if keep else "the drop forgets 1 key, so that a resend runs"
     assert command(shop, "drop", "--all", "--dry-run", *options) == 0
     assert (before in capsys.readouterr().err, len(letters(shop))) == (True, 3)
     assert command(shop, "drop", "--all", "--yes", *options) == 0
