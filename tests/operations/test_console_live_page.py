@@ -108,7 +108,7 @@ def test_list_follows_a_providers_outage_and_recovery_in_place(provider, open_sh
         wait_for_text(row(page, order), "Completed.")
     wait_for_text(page, "0 waiting in line")
     wait_for_text(page.locator(".state"), "Completed")
-    assert not any(words in page.locator(".left").inner_text() for words in ("again", "Select all", "new, show"))
+    assert not any(words in page.locator(".left").inner_text() for words in ("again", "unfinished", "Select all", "new, show"))
     assert (boxes(page), sorted(provider.charges)) == (places, ["17", "18", "19", "27"])
 
 

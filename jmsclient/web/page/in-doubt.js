@@ -10,6 +10,7 @@ import { hashFor, page, render } from "./state.js";
 import { STATES, followersText, nextText, number, pluralize } from "./words.js";
 
 const MAX_SELECTED = 5000; // the most keys that the server lists
+const PARKED_STATES = ["in_doubt", "decided", "behind"];
 
 export function inDoubtView() {
 	const { list } = page;
@@ -40,10 +41,12 @@ const sentences = (...parts) => parts.filter(Boolean).join(" ");
 
 /** Return the lines below an id. Their number is fixed, so that a change of the state moves no other row. */
 const subtitleOf = (message) => [
-	h("span", { class: "lines three" }, sentences(stateText(message), `In ${message.trigger}.`, message.text, lookupText(message))),
+	h("span", { class: "lines three" }, sentences(stateText(message), `In ${message.trigger}.`, causeText(message))),
 	h("span", { class: "brief" }, message.hint),
 ];
 const shortSubtitleOf = (message) => h("span", { class: "lines two" }, sentences(stateText(message), `In ${message.trigger}.`));
+/** Say why a message is parked. A row outlasts that, and must then no longer say it. */
+const causeText = (message) => PARKED_STATES.includes(message.state) && sentences(message.text, lookupText(message));
 const lookupText = (message) => message.lookup_answer && `Its lookup ${message.lookup_answer}.`;
 
 function stateText(message) {
