@@ -15,12 +15,12 @@ CAPABILITIES = replace(
 )
 
 
-def start(history, client_id=None, **settings):
+def start(history, client_id=None, topic="topic:///prices", name="prices", **settings):
     """Record and log a trigger's subscription, as its start on such a broker does."""
     worker = Worker("embedded:records?private=yes", history=None)
-    worker.trigger("topic:///prices", name="prices", subscription="billing", **settings)(lambda: None)
+    worker.trigger(topic, name=name, subscription="billing", **settings)(lambda: None)
     with worker:
-        declaration = replace(worker.triggers["prices"].declaration, history=history)
+        declaration = replace(worker.triggers[name].declaration, history=history)
     record_subscriptions(declaration, CAPABILITIES, worker="default", has_default_name=False, client_id=client_id)
     record_broker_names(declaration, CAPABILITIES)
     log_subscriptions(declaration, CAPABILITIES)
@@ -64,3 +64,9 @@ def test_suggested_command_names_the_client_id(history, client_id, ending):
     start(history, client_id, adopt="shared")
     with pytest.raises(ConfigurationError, match=f"{ending}$"):
         start(history, client_id)
+
+
+def test_refusal_of_a_changed_topic_names_the_trigger_that_has_the_keys(history):
+    start(history, topic="topic:///prices.tea", name="topic:///prices.tea")
+    with pytest.raises(ConfigurationError, match=r"with name='topic:///prices\.tea'"):
+        start(history, topic="topic:///prices.all", name="topic:///prices.all")
