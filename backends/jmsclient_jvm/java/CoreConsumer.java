@@ -3,6 +3,7 @@ package jmsclient;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
+import java.util.concurrent.TimeUnit;
 
 /**
  * A MessageConsumer that prefetches from an Artemis queue, although the other consumers of its connection do not.
@@ -18,8 +19,10 @@ public final class CoreConsumer implements InvocationHandler {
     private final boolean browses;
     private final Class<?> coreException;
     private final Method receive, receiveImmediate, close, acknowledge, getSize, isLarge, toJms, prepare, toJmsException;
-    /** The bytes that have arrived since the broker last had time to get all credit. */
+    /** The bytes that have arrived since the latest wait for credit began. */
     private long bytes;
+    /** The `nanoTime` at which the broker has the credit for all earlier bytes. */
+    private long creditedAt = System.nanoTime();
 
     /**
      * Opens a browser, or a consumer in the transaction of a JMS session.
@@ -74,13 +77,20 @@ public final class CoreConsumer implements InvocationHandler {
         }
     }
 
-    /** The client returns credit on another thread. A broker that has used up the window reports an end until that credit arrives. */
+    /**
+     * The client returns credit on another thread. A broker that has used up the window reports an end until that credit arrives.
+     *
+     * <p>A new message does not prolong that wait, because a queue with steady traffic would then have no end.
+     */
     private Object nextAvailable() throws Exception {
         Object message = MessageReader.invoke(receiveImmediate, consumer);
-        if (message != null || bytes < WINDOW_BYTES / 2) return message;
-        message = MessageReader.invoke(receive, consumer, CREDIT_MILLISECONDS);
-        if (message == null) bytes = 0;
-        return message;
+        if (message != null) return message;
+        if (bytes >= WINDOW_BYTES / 2) {
+            bytes = 0;
+            creditedAt = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(CREDIT_MILLISECONDS);
+        }
+        long milliseconds = TimeUnit.NANOSECONDS.toMillis(creditedAt - System.nanoTime());
+        return milliseconds > 0 ? MessageReader.invoke(receive, consumer, milliseconds) : null;
     }
 
     private Object convert(Object message) throws Exception {

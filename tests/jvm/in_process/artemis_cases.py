@@ -1,8 +1,10 @@
 """Late replies and a Java program's settings, on the Artemis at JVM_URL."""
 
 import os
+import threading
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from urllib.parse import unquote, urlsplit
 
@@ -345,6 +347,26 @@ def test_browser_prefetches_all_of_a_paged_queue_without_another_connection(name
         assert [message.text for message in browsed(connection, queue)] == texts
         assert [message.text for message in browsed(connection, queue, "odd = 1")] == texts[1::2]
     assert prefetching == [True, True]
+
+
+def test_prefetching_browser_ends_although_messages_keep_arriving(name):
+    has_ended = threading.Event()
+
+    def feed(producer):
+        """Return whether the browser has ended during the traffic."""
+        for _ in range(100):
+            if has_ended.wait(0.1):
+                return True
+            producer.send("new")
+        return False
+
+    with connect(URL) as connection, ThreadPoolExecutor() as pool:
+        texts = fill(connection, name, [2000] * 100)
+        feeding = pool.submit(feed, connection.create_session().create_producer(name))
+        listed = [message.text for message in browsed(connection, name)]
+        has_ended.set()
+        assert feeding.result(TIMEOUT)
+    assert listed[: len(texts)] == texts
 
 
 def test_browser_does_not_prefetch_if_read_ahead_is_forbidden(name, prefetching):
