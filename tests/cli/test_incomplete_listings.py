@@ -44,6 +44,15 @@ def test_trace_fails_for_a_queue_that_it_should_have_read(history, broker, monke
     assert ("is completed" in out, "orders cannot be browsed: refused" in err) == (True, True)
 
 
+@pytest.mark.parametrize("option", ["", "?may_forget=yes"])
+def test_dead_letter_list_fails_only_for_a_history_that_exists_and_is_unreadable(broker, tmp_path, option):
+    file = tmp_path / "history.db"
+    arguments = ["dead-letters", "list", "--url", broker, "--history", f"sqlite:{file}{option}"]
+    assert main(arguments) == 0
+    file.write_bytes(b"damaged" * 1000)
+    assert main(arguments) == 1
+
+
 def test_browse_fails_if_the_broker_shows_only_a_part(broker, monkeypatch, capsys):
     def browse_queue(connection, queue, on_partial, selector):
         on_partial("orders may have more")
