@@ -13,7 +13,9 @@ import pytest
 
 from jmsclient import Delivery, InDoubtError, TransientError
 from jmsclient.errors import IllegalStateError
+from jmsclient.history.steps import Ledger, OpenQuestion, StoredStep
 from jmsclient.trigger.steps.result_types import ResultType
+from jmsclient.trigger.steps.rules import misfit
 from tests.support.lookups import AFTER
 from tests.support.waiting import wait_until
 
@@ -209,3 +211,21 @@ def test_rejected_result_keeps_the_wait_after_a_repeated_call(bank):
 )
 def test_type_is_named_without_its_modules(hint, name):
     assert ResultType(hint).name == name
+
+
+def answered(result, question=None):
+    return StoredStep("done", 5.0, result, needs_result=True, decided_by="ada", question=question)
+
+
+@pytest.mark.parametrize(
+    ("question", "state"),
+    [(OpenQuestion(False, None), "doubted"), (OpenQuestion(True, None), "unstored"), (None, "unstored")],
+    ids=["timed out", "has returned", "answer of an earlier release"],
+)
+def test_rejection_doubts_a_step_only_if_its_function_has_not_returned(question, state):
+    step = answered(17, question)
+    assert misfit(Ledger().with_step("pay", step), "pay", step, "rejected").steps["pay"].state == state
+
+
+def test_rejection_leaves_a_later_answer_alone():
+    assert misfit(Ledger().with_step("pay", answered("ch_17")), "pay", answered(17), "rejected") is None
