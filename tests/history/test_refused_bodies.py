@@ -10,6 +10,8 @@ from jmsclient import AcknowledgeMode, Delivery, Message, TriggerOptions, Worker
 from jmsclient.errors import HistoryUnavailableError, MessageFormatError
 from jmsclient.history import Claim, HistoryTransaction, Release, State
 from jmsclient.history.commands import INVALID_BODY, Reply
+from jmsclient.trigger.pipeline import history_outage
+from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.policies.unused_keys import _may_hide_own_run
 from tests.support.history import COMPACT, FAKEREDIS, REAL, create_history
 from tests.support.recorded import named
@@ -253,6 +255,11 @@ def test_body_that_body_check_cannot_parse_leaves_a_used_key_alone(desk, state):
     assert (entry.state, entry.token, desk.outcome()) == (state, "first", ([], 1, []))
 
 
+def test_body_that_body_check_cannot_parse_does_not_delay_an_earlier_message_with_its_key(desk):
+    desk.run(VALID, INVALID, {"id": 18, "fare": 13}, handler=desk.strict_batch, batch=4, options=PARSED_FARE)
+    assert desk.outcome() == ([12, 13], 1, [])
+
+
 @pytest.mark.parametrize("requeues", [1, 2])
 def test_dead_letter_of_body_check_runs_once_the_function_accepts_it(desk, requeues):
     desk.connection.send("in", INVALID)
@@ -266,8 +273,39 @@ def test_dead_letter_of_body_check_runs_once_the_function_accepts_it(desk, reque
 @pytest.mark.parametrize("desk", ["memory"], indirect=True)
 def test_body_that_body_check_cannot_parse_does_not_run_during_an_outage(desk, monkeypatch):
     monkeypatch.setattr(desk.history, "exchange", Mock(side_effect=HistoryUnavailableError("it is down")))
-    desk.run(INVALID, handler=desk.lenient, options=PARSED_FARE, history_unavailable="run")
+    desk.run(INVALID, handler=desk.failing, options=PARSED_FARE, history_unavailable="run")
     assert (desk.fares, letter_reasons(desk)) == ([], [INVALID_BODY])
+
+
+@pytest.mark.parametrize("desk", ["memory"], indirect=True)
+def test_correction_runs_after_body_check_has_refused_a_body_during_an_outage(desk, monkeypatch, events):
+    monkeypatch.setattr(history_outage, "FIRST_PROBE_DELAY", 0.01)
+    worker = Worker(desk.url, history=desk.history)
+    settings = {"id_from": "body.id", "options": PARSED_FARE, "history_unavailable": "run"}
+    worker.trigger("in", name="t", error_destination="failed", **settings)(desk.strict)
+    with worker:
+        with monkeypatch.context() as outage:
+            outage.setattr(desk.history, "exchange", Mock(side_effect=HistoryUnavailableError("it is down")))
+            desk.connection.send("in", INVALID)
+            wait_until(lambda: desk.count("failed") and not desk.count("in"))
+        wait_until(lambda: named(events, "history_back"))
+        assert desk.history.lookup("t", "17") is None
+        desk.connection.send("in", VALID)
+        wait_until(lambda: not desk.count("in"))
+    assert desk.outcome() == ([12], 1, [])
+
+
+def test_body_that_body_check_cannot_parse_leaves_no_entry_that_hides_an_earlier_key(desk, monkeypatch):
+    prepare = ClaimBatcher._prepare_claim
+
+    def with_earlier_key(claims, arrival):
+        item = prepare(claims, arrival)
+        item.earlier_keys = [("017", "key")]
+        return item
+
+    monkeypatch.setattr(ClaimBatcher, "_prepare_claim", with_earlier_key)
+    desk.run(INVALID, options=PARSED_FARE)
+    assert (desk.history.lookup("t", "17"), letter_reasons(desk)) == (None, [INVALID_BODY])
 
 
 def test_log_names_the_triggers_policy_although_the_message_is_parked(desk, caplog):
