@@ -6,6 +6,7 @@ from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
+import redis
 
 from jmsclient import ConfigurationError, Delivery, HistoryUnavailableError, NoEffectError, Worker
 from jmsclient.history import DocumentHistory, Entry, Forget, State, open_history
@@ -18,7 +19,7 @@ from jmsclient.history.steps import Ledger, Step, StoredStep
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord
 from jmsclient.operations.dropped_keys import forget_keys
 from jmsclient.trigger.state.work_item import separate_id
-from tests.support.history import KINDS
+from tests.support.history import FAKEREDIS, KINDS
 from tests.support.waiting import wait_until
 
 ORDERS = "queue:///orders"
@@ -317,6 +318,19 @@ def test_large_report_finds_the_few_keys_of_each_source(history):
     found = {report.key: (report.source, report.state) for report in history.report(ORDERS, range(100)) if report.id}
     completed = {"3": ("uuid", "completed"), "50": ("key", "completed"), "99": ("activation", "completed")}
     assert found == completed | {"7": ("JMSMessageID", "running")}
+
+
+@pytest.mark.parametrize("history", [FAKEREDIS], indirect=True)
+def test_large_redis_lookup_finds_its_keys_if_exists_is_refused(history, monkeypatch):
+    complete(history, "1")
+    query = history._query
+
+    def refuse_exists(key, requests):
+        return [redis.ResponseError("NOPERM")] * len(requests) if requests[0][0] == "EXISTS" else query(key, requests)
+
+    monkeypatch.setattr(history, "_query", refuse_exists)
+    entries = history.lookup_many(ORDERS, [(str(key), "key") for key in range(1, 300)])
+    assert [entry is not None for entry in entries] == [True] + [False] * 298
 
 
 @pytest.mark.real

@@ -313,6 +313,17 @@ def test_model_has_the_same_text_or_refusal_as_after_a_simple_search(seed: int, 
             assert text == json.dumps(model.model_dump(mode="json", by_alias=True), ensure_ascii=False, separators=(",", ":"))
 
 
+@pytest.mark.parametrize("value", [{b"tea"}, frozenset([b"tea"])])
+def test_model_with_bytes_in_a_set_is_refused(value: object) -> None:
+    with pytest.raises(MessageFormatError, match="bytes"):
+        json_text.to_json(Holder(value=value))
+
+
+def test_model_with_an_infinite_field_is_refused() -> None:
+    with pytest.raises(MessageFormatError, match="infinite"):
+        json_text.to_json(Holder(price=math.inf))
+
+
 def test_model_keeps_the_spelling_of_small_and_large_floats() -> None:
     assert json_text.to_json(Holder(value=[0.00001, 1e16], price=1e-7)) == '{"value":[1e-05,1e+16],"price":1e-07,"Text":""}'
 

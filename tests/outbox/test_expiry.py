@@ -12,6 +12,7 @@ from jmsclient.message.envelope import encode
 from jmsclient.outbox.application import using_clock
 from jmsclient.outbox.records import OutboxRow, from_record, new_content, split_expired, to_record
 from jmsclient.outbox.relay import Relay
+from jmsclient.outbox.spellings import BEHIND_REFUSAL
 from jmsclient.testing import ManualClock
 from tests.support.recorded import named
 from tests.support.waiting import wait_until
@@ -67,6 +68,18 @@ def test_retry_gives_a_refused_message_and_its_followers_their_whole_time(outbox
     assert main(["outbox", "retry", "--all", "--database", database_url, *options]) == 0
     relay_all(outbox, broker)
     assert [message.body for message in receive("codes", 2) if message.expiration > time.time() + 20] == ["first", "second"]
+
+
+def test_retry_gives_a_follower_under_another_spelling_its_whole_time(outbox, store, broker, database, database_url):
+    first = store("first")
+    with database:
+        database.execute("UPDATE jmsclient_outbox SET destination = 'queue:///codes%3Fpersistence%3DPERS'")
+    store("second", time_to_live=60)
+    for destination, reason in [("queue:///codes?persistence=PERS", "forbidden"), ("queue:///codes", BEHIND_REFUSAL)]:
+        [(position, _, _)] = outbox.store.take(queue := OutboxQueue(APPLICATION, destination), "relay", 10)
+        outbox.store.settle(queue, "relay", [], {position: reason})
+    assert main(["outbox", "retry", first, "--database", database_url]) == 0
+    assert relay_all(outbox, broker).sent == 2
 
 
 def test_row_of_an_earlier_release_gets_its_whole_time_when_it_is_sent():

@@ -145,3 +145,10 @@ def test_history_that_is_chosen_on_purpose_starts_beside_the_variable(monkeypatc
 def test_history_in_the_code_may_override_the_settings_file():
     Path("jmsclient.toml").write_text('history = "sqlite:other.db"', encoding="utf-8")
     assert starts(worker_on("embedded:local?private=yes", "sqlite:history.db"))
+
+
+def test_isolated_worker_ignores_the_variable(jms, monkeypatch):
+    monkeypatch.setenv("JMSCLIENT_HISTORY", "redis://redis.invalid")
+    worker = worker_on("amqp://broker.invalid", "sqlite:history.db")
+    jms.run(worker)
+    assert worker.triggers["orders"].state == "enabled"

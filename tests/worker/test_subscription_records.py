@@ -46,6 +46,13 @@ def test_change_that_would_strand_a_backlog_is_refused_until_the_subscription_is
     start(history, **after)
 
 
+def test_deletion_of_another_subscription_keeps_the_refusal(history):
+    start(history)
+    assert not forget_broker_name(history.notices, "audit-0123abcd")
+    with pytest.raises(ConfigurationError, match="selector has changed"):
+        start(history, selector="a = 1")
+
+
 def test_added_adopt_is_a_warning(caplog, history):
     start(history)
     start(history, adopt="shared")

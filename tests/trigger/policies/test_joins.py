@@ -317,6 +317,23 @@ def test_dead_lettered_set_runs_once_when_members_are_requeued(
     assert history.in_doubt(J) == []
 
 
+@pytest.mark.rule("TR-47")
+def test_new_body_under_a_members_uuid_is_parked(backend, history):
+    worker = Worker(backend.url, history=history)
+
+    @worker.join([A, B], "and", "activation", name=J)
+    def book(messages: list[Message]) -> None:
+        pass
+
+    member = part("a", "a1")
+    with worker:
+        backend.deliver(A, [member])
+        wait_until(lambda: worker.triggers[J].counters["completed"] == 1)
+        backend.deliver(A, [Message("another body", properties=dict(member.properties))])
+        wait_until(lambda: not backend.waiting(A) and history.in_doubt(J))
+    assert [parked.reason for parked in history.in_doubt(J)] == ["id_reused"]
+
+
 @pytest.mark.rule("TR-70")
 def test_requeued_member_reruns_its_join_set_despite_an_abandoned_claim(backend, history):
     ran, errors = [], "queue:///errors"

@@ -9,6 +9,7 @@ from jmsclient.history import Sent
 from jmsclient.history.commands import Complete
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.trigger.pipeline import history_outage
+from jmsclient.trigger.state import history_client
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-51")
@@ -73,3 +74,17 @@ def test_completions_are_repeated_in_order_if_the_master_fails_during_the_wait(h
     wait_until(lambda: trigger.counters["completed"] == 3)
     assert history.completed == ["1", "2", "3"] * 2
     assert history.waits[2].cancelled()
+
+
+def test_stop_without_grace_acknowledges_what_the_replica_gets_in_its_last_wait(backend, history, monkeypatch):
+    monkeypatch.setattr(history_client, "wait", lambda futures, seconds: futures[0].set_result(None))
+    worker = Worker(backend.url, history=history, grace=0)
+
+    @worker.trigger("orders", outbox=True, id_from=lambda message: message.body)
+    def book(order: str, delivery: Delivery):
+        delivery.send("invoices", order)
+
+    backend.deliver("orders", ["1"])
+    with worker:
+        wait_until(lambda: history.waits)
+    assert backend.waiting("orders") == []
