@@ -15,6 +15,7 @@ from jmsclient import (
     ConfigurationError,
     ConnectionLostError,
     Delivery,
+    IllegalStateError,
     InvalidSelectorError,
     Message,
     Queue,
@@ -24,6 +25,7 @@ from jmsclient import (
     WorkerOptions,
     connect,
 )
+from jmsclient.operations import dead_letter_queue
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.transport.brokers import misread_selectors
 from jmsclient.trigger.sending import send_queue
@@ -399,3 +401,21 @@ def test_retry_prefetches_and_moves_only_the_selected_letters(name, prefetching)
         assert [message.text for message in browsed(connection, name)] == texts[::2]
         assert connection.administration.statistics(name).messages_current == len(texts[::2])
         assert connection.create_session().create_consumer(name).receive(TIMEOUT).delivery_count == 1
+
+
+def test_retry_waits_only_once_for_letters_that_are_stored_as_amqp(name, prefetching, monkeypatch):
+    with connect(f"amqp://{urlsplit(URL).netloc}") as amqp, connect(URL) as connection:
+        amqp.create_session().create_producer(name).send_many(["a", "b", "c"])
+        connection.send(name, "core")
+        with DeadLetterQueue(connection, Queue(name)) as letters:
+            *stored_as_amqp, core = letters.find(lambda message: True, None)
+            prefetching.clear()
+            with monkeypatch.context() as patch:
+                patch.setattr(dead_letter_queue, "SELECTION_TIMEOUT", 0.1)
+                for message in stored_as_amqp:
+                    with pytest.raises(IllegalStateError, match="use the broker's amqp:// URL"):
+                        letters.requeue([message], Queue(f"{name}.again"))
+            assert prefetching == [True]
+            letters.requeue([core], Queue(f"{name}.again"))
+        assert [message.text for message in browsed(connection, f"{name}.again")] == ["core"]
+        assert [message.text for message in browsed(connection, name)] == ["a", "b", "c"]
