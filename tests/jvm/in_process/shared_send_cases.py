@@ -129,12 +129,13 @@ def test_sends_to_a_frozen_broker_arrive_once_afterwards(scene, monkeypatch):
 def test_sends_that_a_frozen_broker_confirms_after_a_stop_are_not_committed(scene, monkeypatch):
     with scene.worker:
         scene.warm_up(scene.free)
+        cancelled = scene.states[TaskState.CANCELLED]  # on a busy machine, the warm-up can have slow sends too
         has_begun, run = threading.Event(), JvmSharedSend.run_together
         monkeypatch.setattr(JvmSharedSend, "run_together", lambda _, *arguments: has_begun.set() or run(*arguments))
         with frozen_at_next_sends(scene) as orders:
             wait_until(lambda: set(orders) <= set(scene.runs) and has_begun.is_set())
             stopping = threading.Thread(target=scene.worker.stop, kwargs={"timeout": 0.3})
             stopping.start()
-            wait_until(lambda: scene.states[TaskState.CANCELLED])
+            wait_until(lambda: scene.states[TaskState.CANCELLED] > cancelled)
         stopping.join()
     assert scene.take(scene.free) == []
