@@ -142,6 +142,8 @@ def url_of(contender: str, kind: str, port: int) -> str:
     if contender.startswith("spring"):
         return f"tcp://{address}" + ("?consumerWindowSize=0" if contender == "spring" else "")
     window = "&set.consumerWindowSize=0" if "consumerWindowSize=0" in kind else ""
+    if "batch=100" in kind:
+        window += f"&sessions={100 * CONCURRENCY}"  # the worker would otherwise lower the batch
     return f"amqp://{address}" if "AMQP" in kind else f"artemis://{address}?classpath={fetch(ARTEMIS_CLIENT)}{window}"
 
 
