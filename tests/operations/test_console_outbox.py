@@ -186,7 +186,7 @@ def test_focus_stays_in_the_view_after_a_refresh_and_a_bulk_retry(shop, visit):
     page.get_by_role("dialog").get_by_role("button", name="Retry").press("Enter")
     wait_for_text(page, "The listed messages were")
     page.locator("article .choice:focus").wait_for()
-    page.get_by_role("button", name="Refresh").press("Enter")
+    page.locator(".head button").press("Enter")  # its label counts the waiting messages once a poll has seen them
     wait_for_text(page, "2 waiting for invoices")
     page.locator(".head button:focus", has_text="Refresh").wait_for()
 

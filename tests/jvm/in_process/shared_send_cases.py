@@ -134,8 +134,10 @@ def test_sends_that_a_frozen_broker_confirms_after_a_stop_are_not_committed(scen
         monkeypatch.setattr(JvmSharedSend, "run_together", lambda _, *arguments: has_begun.set() or run(*arguments))
         with frozen_at_next_sends(scene) as orders:
             wait_until(lambda: set(orders) <= set(scene.runs) and has_begun.is_set())
+            pipeline = scene.worker.triggers[scene.source].pipeline
             stopping = threading.Thread(target=scene.worker.stop, kwargs={"timeout": 0.3})
             stopping.start()
             wait_until(lambda: scene.states[TaskState.CANCELLED] > cancelled)
+            wait_until(lambda: not pipeline.alive)  # until the grace period has ended, another attempt may still commit
         stopping.join()
     assert scene.take(scene.free) == []
